@@ -225,7 +225,11 @@ impl<'a> Coordinator<'a> {
     ) -> Responses<T> {
         loop {
             let all = self.peers.gather(request, local()).await;
-            let failure = all.errors.iter().map(|(_, it)| it).find(|it| !it.is_not_found());
+            let failure = all
+                .errors
+                .iter()
+                .map(|(_, it)| it)
+                .find(|it| !it.is_not_found() && !it.is_preview());
             let is_final = match (failure, all.bodies.is_empty()) {
                 (Some(problem), true) => !is_unavailable(problem),
                 (Some(_), false) => false,

@@ -14,8 +14,6 @@ mod expiry;
 pub(crate) mod export_format;
 mod migrated;
 mod pending_commits;
-mod previews;
-mod range_cancel;
 mod recall;
 mod recent_changes;
 mod resolve;
@@ -47,22 +45,19 @@ pub(crate) use self::expiry::{
     ExpiryService, FileSummary, SavedLine, SavedMessages, SavedSelector,
 };
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
-use self::previews::Previews;
-pub(crate) use self::range_cancel::RangeCancel;
 pub(crate) use self::recall::decision::{Decision as RecallDecision, decide as decide_recall};
 pub(crate) use self::recall::{RecallRequest, ambiguous_recall};
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::retry_copies::CopyStage;
 pub(crate) use self::selection::search::{PreviewPin, Progress, SearchMatches};
-pub(crate) use self::selection::{RecordCriteria, Selection};
+pub(crate) use self::selection::{Action, Confirm, RangePreview, RecordCriteria, Selection, Shift};
 pub(crate) use self::target::Target;
 pub(crate) use self::timer::{Timer, TimerState};
 pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::{TransactionLookup, TransactionSearch};
 pub(crate) use self::undecided::Undecided;
 use crate::acl::ProxyAccount;
-use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs, millis};
 use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -107,8 +102,6 @@ pub(crate) enum TimerError {
     UnexpectedCount(usize),
     #[error("undecided: {0}; retry")]
     Undecided(#[from] Undecided),
-    #[error("the request needs confirmation")]
-    Unconfirmed(Preview),
     #[error(
         "the preview has expired, or a proxy has restarted, joined or moved messages since; \
          preview again"
@@ -162,7 +155,6 @@ pub(crate) struct TimerService {
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
     clock: Arc<dyn Clock>,
-    previews: Previews,
 }
 
 impl TimerService {
@@ -181,7 +173,6 @@ impl TimerService {
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
             clock,
-            previews: Previews::default(),
         }
     }
 

@@ -19,6 +19,7 @@ pub(super) mod peers;
 pub(super) mod range_cancel;
 mod retry_fallback;
 pub(super) mod selection;
+pub(super) mod selection_confirm;
 mod selection_cursor;
 mod selection_parser;
 pub(super) mod series;
@@ -60,4 +61,11 @@ pub(crate) struct AdminServices {
     pub(crate) peers: Arc<Peers>,
     pub(crate) consumer_lookups: Semaphore,
     pub(crate) auth: AuthState,
+}
+
+impl AdminServices {
+    /// See [`crate::journal::Journal::handover_mark`].
+    fn handover_mark(&self) -> u32 {
+        self.status.journal.as_ref().map_or(0, |journal| journal.handover_mark())
+    }
 }

@@ -14,8 +14,8 @@ use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, journal,
-    messages, names, overrides, peers, range_cancel, selection, series, status, transactions,
-    transfer,
+    messages, names, overrides, peers, range_cancel, selection, selection_confirm, series, status,
+    transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -40,7 +40,8 @@ use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::selection::{
-    CancelSelectionQuery, SearchQuery, SelectionCancelled, SelectionFound, SelectionQuery,
+    CancelSelectionQuery, RescheduleSelectionQuery, SearchQuery, SelectionChanged, SelectionFound,
+    SelectionQuery,
 };
 use crate::api::series::{SeriesPauseRequest, SeriesPauseSet, SeriesQuery};
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
@@ -88,7 +89,7 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Delete, path::TIMERS, range_cancel::cancel)
             .named("cancelMessages", "cancel by key, name or due time")
-            .extent(Extent::Overview)
+            .extent(Extent::AllMessages)
             .extent_if(has_key_or_name, Extent::Names)
             .for_applications()
             .query::<ChangeByKeyQuery>()
@@ -160,12 +161,30 @@ fn selection_routes() -> Vec<Route> {
             .query::<SearchQuery>()
             .returns_merged::<SelectionFound>()
             .slow(),
-        Route::new(Delete, path::SELECTION, selection::cancel)
+        Route::new(Delete, path::SELECTION, selection_confirm::cancel)
             .named("cancelSelection", "cancel a previewed selection, one step at a time")
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<CancelSelectionQuery>()
-            .returns_merged::<SelectionCancelled>()
+            .returns_merged::<SelectionChanged>()
+            .slow(),
+        Route::new(Patch, path::SELECTION, selection_confirm::reschedule)
+            .named(
+                "rescheduleSelection",
+                "move a previewed selection by a duration, one step at a time",
+            )
+            .extent(Extent::AllMessages)
+            .query::<SelectionQuery>()
+            .query::<RescheduleSelectionQuery>()
+            .returns_merged::<SelectionChanged>()
+            .slow(),
+        Route::new(Patch, path::COPIES, selection_confirm::reschedule_copies)
+            .named("rescheduleCopies", "between proxies: move the copies of a selection's messages")
+            .extent(Extent::Names)
+            .query::<SelectionQuery>()
+            .query::<RescheduleSelectionQuery>()
+            .body::<ChangeCopies>()
+            .returns::<BulkResults>()
             .slow(),
     ]
 }

@@ -27,7 +27,7 @@ pub(crate) struct SelectionQuery {
     /// Text that the name or a key contains.
     #[param(max_length = 255)]
     pub(crate) contains: Option<String>,
-    /// By default, a preview and a cancel exclude series, and other requests include them.
+    /// By default, a preview and its change exclude series, and other requests include them.
     #[param(inline)]
     pub(crate) series: Option<SeriesFilter>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct WithSelection<T> {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SearchQuery {
     /// The most messages to return: 0 to 10000, default 100.
@@ -79,9 +79,13 @@ pub(crate) struct SearchQuery {
     pub(crate) limit: Option<usize>,
     /// Return only messages after the one with this `place`. All of them are still counted.
     pub(crate) after: Option<String>,
-    /// Prepare a cancel. The last step returns its token.
+    /// Prepare a cancel, or with `by` a reschedule. The last step returns its token.
     #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
     pub(crate) preview: Option<bool>,
+    /// Only in a preview: the duration of the reschedule, such as `2h` or `-29m`.
+    pub(crate) by: Option<String>,
+    /// Only with `by`: leave out the messages that were rescheduled at or after this time.
+    pub(crate) not_moved_since: Option<String>,
     /// The `cursor` of the previous step.
     pub(crate) cursor: Option<String>,
 }
@@ -99,7 +103,21 @@ pub(crate) struct CancelSelectionQuery {
     pub(crate) no_backup: Option<bool>,
 }
 
-/// How far a search or a cancel has come.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RescheduleSelectionQuery {
+    /// The duration to add to each due time, as in the preview.
+    pub(crate) by: String,
+    /// As in the preview.
+    pub(crate) not_moved_since: Option<String>,
+    /// The token from a preview of the same selection.
+    pub(crate) confirm: String,
+    /// The `cursor` of the previous step.
+    pub(crate) cursor: Option<String>,
+}
+
+/// How far a search or a change has come.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ScanProgress {
     /// About how many of the `total` pending messages have been examined.
@@ -124,7 +142,7 @@ pub(crate) struct SelectionFound {
     pub(crate) series_names: Vec<String>,
     #[serde(flatten)]
     pub(crate) progress: ScanProgress,
-    /// Only in the last step of a preview with matches: the token that cancels them.
+    /// Only in the last step of a preview with matches: the token that confirms their change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) confirm: Option<String>,
     /// What this step leaves out because it is unreadable. Also in `problems`.
@@ -158,16 +176,17 @@ impl Merge for SelectionFound {
     }
 }
 
-/// One step of a cancel by selection. Only the progress covers the earlier steps too.
+/// One step of a cancel or reschedule by selection. Only the progress covers the earlier steps too.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub(crate) struct SelectionCancelled {
+#[schema(as = SelectionCancelled)]
+pub(crate) struct SelectionChanged {
     #[serde(flatten)]
     pub(crate) changed: Changed,
     #[serde(flatten)]
     pub(crate) progress: ScanProgress,
 }
 
-impl Merge for SelectionCancelled {
+impl Merge for SelectionChanged {
     fn merge(&mut self, other: Self) {
         self.changed.merge(other.changed);
     }

@@ -1,4 +1,4 @@
-//! The flags with which `list`, `export` and `cancel` select messages.
+//! The flags with which `list`, `export`, `cancel` and `reschedule` select messages.
 
 use clap::Args;
 
@@ -33,7 +33,7 @@ pub(crate) struct SelectionArgs {
     /// Select messages whose name or key contains this text.
     #[arg(long, value_name = "TEXT")]
     contains: Option<String>,
-    /// Whether to select series [default: include, but exclude for `cancel --all`].
+    /// Whether to select series [default: include, but exclude with --all].
     #[arg(long, value_name = "WHICH")]
     series: Option<SeriesFilter>,
 }

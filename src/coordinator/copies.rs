@@ -14,8 +14,9 @@ use crate::api::client::Request;
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::api::problem::Problem;
 use crate::api::{Merged, path};
+use crate::domain::actor::Actor;
 use crate::peers::{Extent, FanOut};
-use crate::timers::{MAX_MESSAGES, MAX_UNCONFIRMED, Operation, TimerService};
+use crate::timers::{MAX_MESSAGES, MAX_UNCONFIRMED, Operation, Shift, TimerService};
 
 /// The results of the originals, by id and time of acceptance.
 type Originals = HashMap<(String, Option<i64>), MessageResult>;
@@ -26,11 +27,23 @@ pub(crate) struct CopyChange<'a> {
     timers: &'a TimerService,
     operation: Operation<'a>,
     applies_to: fn(&MessageResult) -> bool,
+    /// The request to a peer, if [`ChangeCopies`] cannot describe the operation.
+    request: Option<&'a Request>,
 }
 
 impl<'a> CopyChange<'a> {
     pub(crate) fn new(timers: &'a TimerService, operation: Operation<'a>) -> Self {
-        Self { timers, operation, applies_to: |_| true }
+        Self { timers, operation, applies_to: |_| true, request: None }
+    }
+
+    /// `request` makes a peer apply the shift to the copies of the messages in its body.
+    pub(crate) fn shift(
+        timers: &'a TimerService,
+        shift: &'a Shift,
+        actor: &'a Actor,
+        request: &'a Request,
+    ) -> Self {
+        Self { request: Some(request), ..Self::new(timers, Operation::Shift(shift, actor)) }
     }
 
     /// Leaves the copies of the other messages alone.
@@ -123,12 +136,16 @@ impl Kind for CopiesPage<'_> {
     const EXPECTS_MATCH: bool = false;
 
     async fn run_here(&self) -> Result<BulkResults, Problem> {
-        let actor = self.change.operation.actor();
-        Ok(self.change.timers.change_copies(&self.body, &actor).await?)
+        let CopyChange { timers, operation, .. } = self.change;
+        if let Operation::Shift(..) = operation {
+            return Ok(timers.apply_to_copies(&self.body.of, operation).await?);
+        }
+        Ok(timers.change_copies(&self.body, &operation.actor()).await?)
     }
 
     fn request(&self, _peer: &str) -> Request {
-        Request::new(Method::POST, path::COPIES).json(&self.body)
+        let request = self.change.request.cloned();
+        request.unwrap_or_else(|| Request::new(Method::POST, path::COPIES)).json(&self.body)
     }
 
     fn copies(&self) -> Option<CopyChange<'_>> {

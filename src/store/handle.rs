@@ -32,6 +32,7 @@ use super::recovery::Recovery;
 use super::replication::Replicator;
 use super::tracking::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::tracking::export_tracker::ExportTracker;
+use super::tracking::preview_tracker::PreviewTracker;
 use super::tracking::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
@@ -240,6 +241,7 @@ impl Store {
     /// Records a delivery in the history.
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
+        identity.report_to(self.previews(), Completion::Delivered);
     }
 
     /// Resolves the lane id of a pending message.
@@ -346,6 +348,10 @@ impl Store {
             self.shared.finder.key_index.caught_up().await
         };
         Ok(timeout_at(deadline, ready).await.map_err(|_| LookupError::NotReady)??)
+    }
+
+    pub(crate) fn previews(&self) -> &PreviewTracker {
+        &self.shared.queue.previews
     }
 
     pub(crate) fn exports(&self) -> &ExportTracker {

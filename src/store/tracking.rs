@@ -2,6 +2,6 @@
 
 pub(super) mod completion_waiters;
 pub(super) mod export_tracker;
-pub(super) mod reschedule_watchers;
+pub(super) mod preview_tracker;
 pub(super) mod series_index;
 pub(super) mod withdrawn;

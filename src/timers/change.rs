@@ -47,7 +47,9 @@ impl TimerService {
     ) {
         // The proxies that this standby responds for may have unjournaled messages.
         let recorded = OptionFuture::from(self.store.record_changes(&|| {
-            let requests = targets.iter().filter_map(|it| Some(it.scope.restrict(it.request?)));
+            // A record says "cancel" or gives a due time, so it cannot describe a shift.
+            let targets = targets.iter().filter(|_| !matches!(operation, Operation::Shift(..)));
+            let requests = targets.filter_map(|it| Some(it.scope.restrict(it.request?)));
             let change = |request| KeyChange { request, new_due_ms: operation.new_due_ms() };
             requests.flatten().map(change).collect()
         }));

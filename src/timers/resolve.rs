@@ -12,6 +12,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::selection::Shift;
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, TimerService};
@@ -19,7 +20,7 @@ use crate::clock::EpochMs;
 use crate::domain::actor::Actor;
 use crate::store::{
     BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
-    MessageKey, OnCorrupt, Replacement, TimerId,
+    MessageKey, OnCorrupt, Replacement, Rescheduling, TimerId,
 };
 use crate::util::slowdown::RequestTimeout;
 
@@ -42,13 +43,15 @@ pub(crate) enum Operation<'a> {
     /// A cancel caused by a later message with the same name.
     Replace(Replacement, &'a Actor),
     Reschedule(EpochMs, &'a Actor),
+    /// A reschedule by a duration.
+    Shift(&'a Shift, &'a Actor),
 }
 
 impl Operation<'_> {
     pub(crate) fn new_due_ms(self) -> Option<EpochMs> {
         match self {
             Self::Reschedule(due_ms, _) => Some(due_ms),
-            Self::Inspect | Self::Cancel(_) | Self::Replace(..) => None,
+            Self::Inspect | Self::Cancel(_) | Self::Replace(..) | Self::Shift(..) => None,
         }
     }
 
@@ -60,9 +63,10 @@ impl Operation<'_> {
     pub(crate) fn actor(self) -> Actor {
         match self {
             Self::Inspect => Actor::default(),
-            Self::Cancel(actor) | Self::Replace(_, actor) | Self::Reschedule(_, actor) => {
-                actor.clone()
-            }
+            Self::Cancel(actor)
+            | Self::Replace(_, actor)
+            | Self::Reschedule(_, actor)
+            | Self::Shift(_, actor) => actor.clone(),
         }
     }
 }
@@ -201,7 +205,7 @@ impl TimerService {
                 }
             }
         }
-        if let Operation::Reschedule(..) = operation {
+        if let Operation::Reschedule(..) | Operation::Shift(..) = operation {
             // Unlike the other operations, these make no progress until they are polled.
             Box::pin(unconstrained(join_all(started))).await;
         } else {
@@ -242,35 +246,56 @@ impl TimerService {
                 Changed::TooLate => TimerState::Ended,
             }
         };
-        match operation {
+        let rescheduled = match operation {
             Operation::Inspect => {
                 let state =
                     |is_pending| if is_pending { TimerState::Held } else { TimerState::Ended };
-                self.store.is_pending(record).map_ok(state).err_into().boxed()
+                return self.store.is_pending(record).map_ok(state).err_into().boxed();
             }
             Operation::Cancel(actor) | Operation::Replace(_, actor) => {
                 let by = if let Operation::Replace(by, _) = operation { Some(by) } else { None };
                 let cancel = self.store.cancel_found(record, by, maybe_sent, actor.clone());
-                cancel.map_ok(state(TimerState::Cancelled)).err_into().boxed()
+                return cancel.map_ok(state(TimerState::Cancelled)).err_into().boxed();
             }
-            Operation::Reschedule(due_ms, actor) => self
-                .store
-                .reschedule_with(
-                    record.held.id,
-                    due_ms,
-                    maybe_sent,
-                    due_ms <= self.now_ms(),
-                    actor.clone(),
-                )
-                .map_ok(state(TimerState::Rescheduled))
-                .and_then(async |state| match confirmation {
-                    Some(confirmation) if state != TimerState::Ended => {
-                        Ok(confirmation.await.map_or_else(rejected, |()| state))
-                    }
-                    _ => Ok(state),
-                })
-                .boxed(),
+            Operation::Reschedule(due_ms, actor) => {
+                let (id, is_manual_run) = (record.held.id, due_ms <= self.now_ms());
+                self.store
+                    .reschedule_with(id, due_ms, maybe_sent, is_manual_run, actor.clone())
+                    .boxed()
+            }
+            Operation::Shift(shift, actor) => self.start_shift(record, shift, maybe_sent, actor),
+        };
+        rescheduled
+            .map_ok(state(TimerState::Rescheduled))
+            .and_then(async |state| match confirmation {
+                Some(confirmation) if state != TimerState::Ended => {
+                    Ok(confirmation.await.map_or_else(rejected, |()| state))
+                }
+                _ => Ok(state),
+            })
+            .boxed()
+    }
+
+    /// A message that has moved already counts as changed, if it is still pending.
+    fn start_shift<'a>(
+        &'a self,
+        record: &Found,
+        shift: &Shift,
+        maybe_sent: bool,
+        actor: &Actor,
+    ) -> BoxFuture<'a, Result<Changed, ChangeError>> {
+        if shift.has_moved(record) {
+            let done = Changed::Done { maybe_sent: record.held.hold.is_maybe_sent() };
+            let changed = move |is_pending| if is_pending { done } else { Changed::TooLate };
+            return self.store.is_pending(record).map_ok(changed).err_into().boxed();
         }
+        let now_ms = self.now_ms();
+        let due_ms = shift.new_due_ms(&record.held.hold, now_ms);
+        // A later preview recognizes the move by this time, even if this proxy's clock is behind.
+        let rescheduling = Rescheduling::new(now_ms.max(shift.previewed_ms), actor.clone());
+        self.store
+            .reschedule_record((record.held.id, record.lsn), due_ms, maybe_sent, rescheduling)
+            .boxed()
     }
 
     async fn resolve_ended(&self, ended: &mut [&mut Timer]) -> Result<(), LookupError> {

@@ -137,7 +137,19 @@ impl TimerService {
         request: &ChangeCopies,
         actor: &Actor,
     ) -> Result<BulkResults, TimerError> {
-        let sends = &request.of;
+        let operation = match request.due_ms {
+            Some(due_ms) => Operation::Reschedule(due_ms, actor),
+            None => Operation::Cancel(actor),
+        };
+        self.apply_to_copies(&request.of, operation).await
+    }
+
+    /// Like [`Self::change_copies`], for any operation.
+    pub(crate) async fn apply_to_copies(
+        &self,
+        sends: &[SendIdentity],
+        operation: Operation<'_>,
+    ) -> Result<BulkResults, TimerError> {
         let limit =
             if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT.get() } else { CHANGE_TIMEOUT.get() };
         let deadline = Instant::now() + limit;
@@ -150,10 +162,6 @@ impl TimerService {
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
         let Copies { mut timers, indexes_by_send, proven } = Copies::among(candidates, sends)?;
-        let operation = match request.due_ms {
-            Some(due_ms) => Operation::Reschedule(due_ms, actor),
-            None => Operation::Cancel(actor),
-        };
         self.execute_change(operation, &mut targets, &mut timers[..proven], deadline).await;
         self.inspect(&mut timers[proven..]).await;
         let result =

@@ -1,12 +1,19 @@
 //! Which messages a list, count, export or cancel concerns.
 
+mod confirm;
+mod range;
 pub(super) mod search;
+mod shift;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
 use memchr::memmem;
 
+pub(crate) use self::confirm::{Action, Confirm};
+pub(crate) use self::range::RangePreview;
+pub(crate) use self::shift::Shift;
+use self::shift::was_moved_since;
 use crate::api::selection::SeriesFilter;
 use crate::clock::EpochMs;
 use crate::remoting::stored;
@@ -28,6 +35,8 @@ pub(crate) struct RecordCriteria {
     pub(crate) client: Option<(IpAddr, Option<u16>)>,
     pub(crate) contains: Option<String>,
     pub(crate) series: SeriesFilter,
+    /// Leaves out the held messages that were rescheduled at or after this time.
+    pub(crate) not_moved_since_ms: Option<EpochMs>,
 }
 
 impl RecordCriteria {
@@ -40,6 +49,7 @@ impl RecordCriteria {
             && self.has_text(hold)
             && self.tag.as_ref().is_none_or(|tag| stored::tag(&hold.header) == Some(tag.as_bytes()))
             && self.admits_kind(hold.is_series())
+            && self.not_moved_since_ms.is_none_or(|since_ms| !was_moved_since(hold, since_ms))
     }
 
     /// The proxy's own marks among the keys do not count. Nor does the unique key, whose random

@@ -119,11 +119,16 @@ impl From<HistoryRecord> for Timer {
 impl Timer {
     /// A migrated message of which only the id is known.
     pub(super) fn migrated(id: TimerId) -> Self {
+        Self { state: TimerState::migrated(), ..Self::forgotten(id) }
+    }
+
+    /// A completed message of which only the id is known.
+    pub(super) fn forgotten(id: TimerId) -> Self {
         Self {
             id,
             local_id: id,
             accepted_ms: 0,
-            state: TimerState::migrated(),
+            state: TimerState::Ended,
             record: None,
             history: None,
             content_hash: None,

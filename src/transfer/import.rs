@@ -397,6 +397,10 @@ impl Importer {
                 None => {}
             }
         }
+        if !written.is_empty() {
+            // The preview at their former owner may have begun after they left.
+            self.timers.store.previews().end_all();
+        }
         // The source drops its copy on this response, so `--flush async` is not enough.
         if self.sync().await.is_ok() && self.brokers.new_topics.wait_saved().await {
             for (position, id) in written {

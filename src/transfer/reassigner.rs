@@ -319,6 +319,7 @@ impl Reassigner {
         let store = &self.timers.store;
         let id = original.held().id;
         store.exports().forget_all();
+        store.previews().end_all();
         original.transferred_to(&self.owner);
         while store.is_withdrawn(id) {
             sleep(COMPLETION_POLL_INTERVAL).await;

@@ -28,6 +28,9 @@ const ACTIONS = {
   },
   "DELETE selection": ({ cursor }) =>
     cursor ? "continue to cancel the messages of topic {topic}" : "cancel the messages of topic {topic}",
+  "PATCH selection": ({ cursor }) =>
+    cursor ? "continue to move the messages of topic {topic} by {by}" : "move the messages of topic {topic} by {by}",
+  "PATCH copies": "change the copies from retried sends",
   "PATCH timers": ({ key, name }) =>
     key === undefined && name !== undefined
       ? "reschedule the message named {messageName} in topic {topic} to {due}"
@@ -153,7 +156,7 @@ function selectionClauses({ sentFrom, sentTo, client, contains, series }) {
 /** @param {AuditEntry} entry */
 export function auditSentence(entry) {
   const { route, values } = parseRequest(entry);
-  const isSelection = route === "DELETE selection";
+  const isSelection = route === "DELETE selection" || route === "PATCH selection";
   const range = isSelection || route === "DELETE timers" ? { dueFrom: values.from, dueBefore: values.to } : {};
   // A peer forwards a recall with its own token.
   const who = route === "POST recall" && entry.forwarded ? t("a client") : formatPrincipal(entry.who);

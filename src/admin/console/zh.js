@@ -482,6 +482,8 @@ export const zh = {
   "cancel the messages with key {key} in topic {topic}": "取消主题 {topic} 中 Key 为 {key} 的消息",
   "cancel the message named {messageName} in topic {topic}": "取消主题 {topic} 中名称为 {messageName} 的消息",
   "cancel the messages of topic {topic}": "取消主题 {topic} 的消息",
+  "move the messages of topic {topic} by {by}": "将主题 {topic} 的消息移动 {by}",
+  "continue to move the messages of topic {topic} by {by}": "继续将主题 {topic} 的消息移动 {by}",
   "continue to cancel the messages of topic {topic}": "继续取消主题 {topic} 的消息",
   "preview a cancel of the messages of topic {topic}": "预览主题 {topic} 中将被取消的消息",
   "reschedule the messages with key {key} in topic {topic} to {due}":

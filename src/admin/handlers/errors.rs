@@ -25,7 +25,6 @@ impl From<TimerError> for Problem {
             TimerError::Lookup(err) | TimerError::Undecided(Undecided::Lookup(err)) => {
                 return err.into();
             }
-            TimerError::Unconfirmed(preview) => return preview.into(),
             TimerError::Undecided(_) => StatusCode::SERVICE_UNAVAILABLE,
             TimerError::NotFound => StatusCode::NOT_FOUND,
             TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,

@@ -1,142 +1,170 @@
-//! Cancels a topic's messages by due time, at all proxies.
+//! Cancels a topic's messages by due time: a selection that each proxy previews, and then confirms,
+//! in one request. The token is a list with one entry for each proxy that has a match.
 
+use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 
-use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id};
+use super::changes::change_by_key;
 use super::extract::ApiCall;
 use super::overrides::unknown_topic;
-use super::selection_parser::parse_selection;
+use super::selection_confirm::is_saved;
+use super::selection_cursor::{GroupCursor, Subject};
+use super::selection_parser::parse_subject;
 use super::{AdminServices, Api, Reply};
 use crate::api::Merged;
-use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome};
-use crate::api::problem::Preview;
+use crate::api::changes::{CancelRangeQuery, Changed};
+use crate::api::client::Request;
+use crate::api::problem::{Preview, Problem};
 use crate::api::selection::SelectionQuery;
-use crate::peers::{Extent, Responses};
-use crate::store::Filter;
-use crate::timers::{Operation, RangeCancel};
+use crate::clock::EpochMs;
+use crate::coordinator::{self, Coordinator, CopyChange, Kind};
+use crate::peers::{FanOut, Responses};
+use crate::store::Lsn;
+use crate::timers::{Action, Confirm, Operation, PreviewPin, RangePreview, TimerError};
 
 /// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
 const MISSING_TOKEN: &str = "0000000000000000";
+
+/// One proxy's pin, and the place at which its messages end if it has more.
+type RangeToken = GroupCursor<(PreviewPin, Option<(EpochMs, u64)>)>;
+
+struct RangeRequest<'a> {
+    api: &'a AdminServices,
+    call: &'a ApiCall,
+    query: CancelRangeQuery,
+    subject: Subject,
+}
 
 /// A cancel by key or name has the same route.
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
     if !call.has_key_or_name() && (call.has_param("from") || call.has_param("to")) {
         call.check_is_operator("cancel by due time")?;
-        return Box::pin(cancel_range(&api, call)).await;
+        return Box::pin(cancel_range(&api, &call)).await;
     }
     let actor = call.actor.clone();
     change_by_key(&api, Operation::Cancel(&actor), call).await
 }
 
-async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
+async fn cancel_range(api: &AdminServices, call: &ApiCall) -> Reply<Changed> {
     let query: CancelRangeQuery = call.query()?;
     let CancelRangeQuery { topic, from, to, .. } = query.clone();
-    let range = SelectionQuery::of_range(Some(topic), from, to);
-    let filter = parse_selection(&range, api.timers.now_ms())?.filter;
-    let mut all = run_exchanges(api, &mut call, query.clone(), &filter).await;
-    if query.confirm.is_some() && query.tokens().all(|it| is_used(it, &all)) {
+    let subject = Subject::of(SelectionQuery::of_range(Some(topic), from, to));
+    // Report a mistake once, and not for each proxy.
+    parse_subject(&subject, api.timers.now_ms())?;
+    let range = RangeRequest { api, call, query, subject };
+    if call.is_forwarded() {
+        return Ok(Json(Merged::complete(coordinator::own_part(&range).await?)));
+    }
+    let mut peers = call.peers.clone();
+    let coordinator = Coordinator::new(&mut peers);
+    if range.query.confirm.is_none() {
+        let all = coordinator.read(&call.request, || range.preview_here()).await;
+        let mut empty = or_preview(all)?.merge()?;
+        empty.body.warning = unknown_topic(api, call, &range.query.topic).await;
+        empty.body.complete = !empty.is_partial() && empty.body.is_decided();
+        return Ok(Json(empty));
+    }
+    let verdict = coordinator.change(&range).await?;
+    let mut merged = verdict.merged;
+    merged.body.complete = verdict.is_confirmed;
+    Ok(Json(merged))
+}
+
+/// Fails with the combined preview, if any proxy has one.
+fn or_preview(mut all: Responses<Changed>) -> Result<Responses<Changed>, Problem> {
+    if !all.errors.iter().any(|(_, it)| it.is_preview()) {
+        return Ok(all);
+    }
+    if !all.unanswered.is_empty() {
+        let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
+        all.errors.push((String::new(), missing.into()));
+    }
+    Err(all.into_problem())
+}
+
+impl RangeRequest<'_> {
+    /// Fails with the preview, unless nothing matches.
+    async fn preview_here(&self) -> Result<Changed, Problem> {
+        let Self { api, subject, .. } = self;
+        let now_ms = api.timers.now_ms();
+        let selection = parse_subject(subject, now_ms)?;
+        match api.timers.preview_range(&selection, api.handover_mark()).await? {
+            RangePreview::Empty(changed) => Ok(changed),
+            RangePreview::Matches { preview, pin, end } => {
+                let end = end.map(|(due_ms, lsn)| (due_ms, lsn.0));
+                let parts = [(api.peers.store.clone(), (pin, end))].into();
+                let confirm = RangeToken { now_ms, parts }.encode(subject);
+                Err(Preview { confirm, ..preview }.into())
+            }
+        }
+    }
+}
+
+impl Kind for RangeRequest<'_> {
+    type Part = Changed;
+
+    const EXPECTS_MATCH: bool = false;
+
+    /// Without an entry in the token, this proxy previews its messages.
+    async fn run_here(&self) -> Result<Changed, Problem> {
+        let Self { api, subject, query, .. } = self;
+        let own = query.tokens().find_map(|text| {
+            let token = RangeToken::decode(text, subject)?;
+            Some((text, token.now_ms, *token.parts.get(&api.peers.store)?))
+        });
+        let Some((text, now_ms, (pin, end))) = own else { return self.preview_here().await };
+        let confirm = Confirm {
+            timers: &api.timers,
+            selection: &parse_subject(subject, now_ms)?,
+            pin,
+            handover_mark: &|| api.handover_mark(),
+            action: Action::Cancel { has_backup: query.no_backup != Some(true) },
+            actor: &self.call.actor,
+        };
+        let changed = confirm.run_until(end.map(|(due_ms, lsn)| (due_ms, Lsn(lsn)))).await?;
+        Ok(Changed { more: Some(end.is_some()), confirmed: vec![text.to_owned()], ..changed })
+    }
+
+    fn request(&self, _peer: &str) -> Request {
+        self.call.request.clone()
+    }
+
+    fn copies(&self) -> Option<CopyChange<'_>> {
+        Some(CopyChange::new(&self.api.timers, Operation::Cancel(&self.call.actor)).only(is_saved))
+    }
+
+    async fn ask_owners(&self, peers: &mut FanOut) -> Result<Merged<Changed>, Problem> {
+        let mut all = coordinator::ask(peers, self).await;
+        if all.bodies.iter().all(|(_, it)| it.confirmed.is_empty()) {
+            let mut problem = match or_preview(all) {
+                Ok(all) if all.errors.is_empty() => TimerError::OutdatedPreview.into(),
+                Ok(all) => all.into_problem(),
+                Err(problem) => problem,
+            };
+            if problem.is_preview() {
+                problem.detail.insert_str(0, "the token has expired or is for another request; ");
+            }
+            return Err(problem);
+        }
         // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
-    } else if all.errors.iter().any(|(_, it)| it.is_preview())
-        && all.bodies.iter().all(|(_, it)| has_no_message_id(&it.results))
-    {
-        if !all.unanswered.is_empty() {
-            let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
-            all.errors.push((String::new(), missing.into()));
+        let mut merged = all.merge()?;
+        let is_used = |token: &str| merged.body.confirmed.iter().any(|used| used == token);
+        if !self.query.tokens().all(is_used) && !merged.is_partial() {
+            let problem = "the preview was incomplete or is outdated; preview the range again";
+            merged.problems.push(problem.to_owned());
         }
-        let mut problem = all.into_problem();
-        if query.confirm.is_some() && problem.is_preview() {
-            problem.detail.insert_str(0, "the token has expired or is for another request; ");
-        }
-        return Err(problem);
+        merged.body.results.messages.retain(|it| !it.is_more_placeholder());
+        merged.body.more.take_if(|more| !*more);
+        Ok(merged)
     }
-    let has_cancelled = all.bodies.iter().any(|(_, it)| !it.confirmed.is_empty());
-    let is_missed = |token| token == MISSING_TOKEN || (has_cancelled && !is_used(token, &all));
-    let has_missed_part = query.tokens().any(is_missed);
-    let mut changed = all.merge()?;
-    if has_missed_part && !changed.is_partial() {
-        changed
-            .problems
-            .push("the preview was incomplete or is outdated; preview the range again".to_owned());
+
+    fn is_decided(&self, body: &Changed) -> bool {
+        body.more.is_none()
     }
-    if query.confirm.is_none() && changed.body.results.is_empty() {
-        changed.body.warning = unknown_topic(api, &call, &query.topic).await;
+
+    /// A handover ends the token.
+    fn is_repeatable(&self) -> bool {
+        false
     }
-    finish_with_copies(api, changed, call).await
-}
-
-/// The last step of a cancel by due time or by selection.
-pub(super) async fn finish_with_copies(
-    api: &AdminServices,
-    changed: Merged<Changed>,
-    mut call: ApiCall,
-) -> Reply<Changed> {
-    // Copies are looked up by key. While a journal loads, such lookups are served separately from
-    // lists.
-    call.peers = call.peers.for_messages(Extent::Names);
-    let attempt = |call| cancel_copies(api, changed.clone(), call);
-    call.across_handover(api, |it| changed.is_partial() || !it.is_partial(), attempt).await
-}
-
-/// Cancels retry copies, which may lie outside the range. The original's backup covers them.
-async fn cancel_copies(
-    api: &AdminServices,
-    mut changed: Merged<Changed>,
-    mut call: ApiCall,
-) -> Reply<Changed> {
-    // Include undecided originals: they may be withdrawn, and so be missing from the next preview.
-    let is_saved = |it: &MessageResult| {
-        matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
-    };
-    let originals = changed.body.results.messages.iter_mut().filter(|it| is_saved(it)).collect();
-    let actor = call.actor.clone();
-    let missing = extend_to_copies(api, Operation::Cancel(&actor), originals, &mut call).await;
-    changed.add_missing(missing);
-    finish(changed, &call)
-}
-
-/// A proxy first uses the tokens of its own previews. It needs another exchange for a journal that
-/// it has gained since. Exchanges also repeat across a handover, even if no token is left, because
-/// the result is incomplete while an owner is missing.
-async fn run_exchanges(
-    api: &AdminServices,
-    call: &mut ApiCall,
-    mut query: CancelRangeQuery,
-    filter: &Filter,
-) -> Responses<Changed> {
-    let peers = call.peers.clone();
-    let mut wait = api.peers.handover_wait_for(peers.extent());
-    let mut finished = Vec::new();
-    loop {
-        call.peers = peers.clone();
-        let scope =
-            api.peers.scope_snapshot(Extent::Overview).map(|it| it.scope).unwrap_or_default();
-        let cancel = RangeCancel { service: &api.timers, query: &query, scope, actor: &call.actor };
-        let local = async { Ok(cancel.run(filter).await?) };
-        let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
-        let (used, unused): (Vec<_>, Vec<_>) =
-            query.tokens().filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
-        let has_next_token = !used.is_empty() && !unused.is_empty();
-        if !used.is_empty() {
-            query.confirm = has_next_token.then(|| unused.join(","));
-            wait = api.peers.handover_wait_for(peers.extent());
-        }
-        let needs_exchange = peers.has_peers()
-            && (has_next_token || (is_undecided(&all) && wait.should_repeat().await));
-        if !needs_exchange {
-            all.bodies.splice(..0, finished);
-            return all;
-        }
-        finished.extend(all.bodies.into_iter().filter(|(_, it)| !it.confirmed.is_empty()));
-    }
-}
-
-fn is_undecided(all: &Responses<Changed>) -> bool {
-    !all.unanswered.is_empty()
-        || all.errors.iter().any(|(_, it)| it.status() == StatusCode::SERVICE_UNAVAILABLE)
-}
-
-fn is_used(token: &str, all: &Responses<Changed>) -> bool {
-    all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token))
 }

@@ -9,10 +9,35 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::selection::SelectionQuery;
+use crate::api::problem::Problem;
+use crate::api::selection::{ScanProgress, SelectionQuery};
+use crate::api::{Merge, Merged};
 use crate::clock::EpochMs;
+use crate::peers::Responses;
+use crate::timers::{PreviewPin, Progress};
 
 const MAX_TEXT_BYTES: usize = 32 << 10;
+const UNFINISHED: &str = "a proxy has not finished its part; start again";
+
+pub(super) type Cursor = GroupCursor<Progress>;
+pub(super) type Token = GroupCursor<PreviewPin>;
+
+/// What a cursor or token is for.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct Subject {
+    #[serde(flatten)]
+    pub(super) selection: SelectionQuery,
+    /// Set for a reschedule.
+    pub(super) by: Option<String>,
+    pub(super) not_moved_since: Option<String>,
+}
+
+impl Subject {
+    /// For a search or a cancel.
+    pub(super) fn of(selection: SelectionQuery) -> Self {
+        Self { selection, by: None, not_moved_since: None }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GroupCursor<T> {
@@ -27,16 +52,16 @@ impl<T: Serialize + DeserializeOwned> GroupCursor<T> {
         Self { now_ms, parts: BTreeMap::new() }
     }
 
-    pub(super) fn encode(&self, selection: &SelectionQuery) -> String {
+    pub(super) fn encode(&self, subject: &Subject) -> String {
         let json = serde_json::to_vec(&(self.now_ms, &self.parts)).unwrap_or_default();
         let body = URL_SAFE_NO_PAD.encode(json);
-        format!("{body}.{}", checksum(&body, selection))
+        format!("{body}.{}", checksum(&body, subject))
     }
 
-    /// `None` if the text is damaged, or is for another selection.
-    pub(super) fn decode(text: &str, selection: &SelectionQuery) -> Option<Self> {
+    /// `None` if the text is damaged, or is for another subject.
+    pub(super) fn decode(text: &str, subject: &Subject) -> Option<Self> {
         let (body, sum) = text.split_once('.')?;
-        if text.len() > MAX_TEXT_BYTES || sum != checksum(body, selection) {
+        if text.len() > MAX_TEXT_BYTES || sum != checksum(body, subject) {
             return None;
         }
         let json = URL_SAFE_NO_PAD.decode(body).ok()?;
@@ -45,9 +70,61 @@ impl<T: Serialize + DeserializeOwned> GroupCursor<T> {
     }
 }
 
-fn checksum(body: &str, selection: &SelectionQuery) -> String {
-    let selection = serde_urlencoded::to_string(selection).unwrap_or_default();
-    format!("{:016x}", xxh3_64(format!("{body}?{selection}").as_bytes()))
+impl Cursor {
+    pub(super) fn parse(text: &str, subject: &Subject) -> Result<Self, Problem> {
+        let cause = "must be the cursor of the previous step, with the same selection";
+        Self::decode(text, subject).ok_or_else(|| Problem::of("cursor", cause))
+    }
+}
+
+/// What a proxy tells the one that combines the responses: a cursor with only its own part.
+pub(super) fn own_progress(
+    store: &str,
+    cursor: &Cursor,
+    progress: Progress,
+    subject: &Subject,
+) -> ScanProgress {
+    let own = Cursor { now_ms: cursor.now_ms, parts: [(store.to_owned(), progress)].into() };
+    ScanProgress { cursor: Some(own.encode(subject)), ..ScanProgress::default() }
+}
+
+pub(super) fn sum(cursor: &Cursor, count: fn(&Progress) -> u64) -> u64 {
+    cursor.parts.values().map(count).fold(0, u64::saturating_add)
+}
+
+/// Merges the responses, and adds their parts to `cursor`. The steps go on while a proxy that has
+/// responded is not finished. Any other proxy keeps its part, and continues if it returns by then.
+pub(super) fn combine<T: Merge>(
+    mut all: Responses<T>,
+    mut cursor: Cursor,
+    subject: &Subject,
+    progress_of: fn(&T) -> &ScanProgress,
+) -> Result<(Merged<T>, Cursor, ScanProgress), Problem> {
+    let mut has_next_step = false;
+    for (proxy, body) in &all.bodies {
+        let text = progress_of(body).cursor.as_deref().unwrap_or_default();
+        let Some(own) = Cursor::decode(text, subject) else {
+            all.errors.push((proxy.clone(), Problem::unavailable("its cursor is unreadable")));
+            continue;
+        };
+        has_next_step |= own.parts.values().any(|part| !part.is_finished());
+        cursor.parts.extend(own.parts);
+    }
+    let mut merged = all.merge()?;
+    if !has_next_step && !merged.is_partial() && !cursor.parts.values().all(Progress::is_finished) {
+        merged.problems.push(UNFINISHED.to_owned());
+    }
+    let progress = ScanProgress {
+        scanned: sum(&cursor, |it| it.scanned),
+        total: sum(&cursor, |it| it.total),
+        cursor: has_next_step.then(|| cursor.encode(subject)),
+    };
+    Ok((merged, cursor, progress))
+}
+
+fn checksum(body: &str, subject: &Subject) -> String {
+    let query = serde_urlencoded::to_string(subject).unwrap_or_default();
+    format!("{:016x}", xxh3_64(format!("{body}?{query}").as_bytes()))
 }
 
 #[cfg(test)]
@@ -57,10 +134,13 @@ mod tests {
     #[test]
     fn is_valid_only_unchanged_and_for_its_selection() {
         let selection = SelectionQuery { tag: Some("a".into()), ..SelectionQuery::default() };
+        let selection = Subject::of(selection);
         let cursor = GroupCursor { now_ms: -5, parts: [("7f".to_owned(), u64::MAX)].into() };
         let text = cursor.encode(&selection);
         assert_eq!(GroupCursor::decode(&text, &selection), Some(cursor));
-        assert_eq!(GroupCursor::<u64>::decode(&text, &SelectionQuery::default()), None);
+        assert_eq!(GroupCursor::<u64>::decode(&text, &Subject::default()), None);
+        let shift = Subject { by: Some("1m".into()), ..selection.clone() };
+        assert_eq!(GroupCursor::<u64>::decode(&text, &shift), None);
         assert_eq!(GroupCursor::<u64>::decode(&text[1..], &selection), None);
     }
 }

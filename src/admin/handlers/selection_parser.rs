@@ -3,9 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::extract::{absolute_time, named_time_range, time_range};
+use super::selection_cursor::Subject;
 use crate::api::problem::Problem;
-use crate::api::selection::SelectionQuery;
+use crate::api::selection::{SelectionQuery, SeriesFilter};
 use crate::clock::EpochMs;
+use crate::config::times::parse_time;
+use crate::config::units::parse_duration;
 use crate::store::Filter;
 use crate::timers::{RecordCriteria, Selection};
 
@@ -27,11 +30,39 @@ pub(super) fn parse_selection(
         client: query.client.as_deref().map(parse_client).transpose()?,
         contains: parse_text("contains", query.contains.as_deref())?,
         series: query.series.unwrap_or_default(),
+        not_moved_since_ms: None,
     };
     Ok(Selection {
         filter: Filter { topic: query.topic.clone().map(Into::into), due_ms },
         criteria,
     })
+}
+
+pub(super) fn parse_subject(subject: &Subject, now_ms: EpochMs) -> Result<Selection, Problem> {
+    let mut selection = parse_selection(&subject.selection, now_ms)?;
+    if let Some(text) = &subject.not_moved_since {
+        let since_ms = parse_time(text, now_ms).map_err(Problem::in_field("notMovedSince"))?;
+        selection.criteria.not_moved_since_ms = Some(since_ms);
+    }
+    Ok(selection)
+}
+
+/// A change never concerns all topics, and concerns series only on request.
+pub(super) fn for_change(query: SelectionQuery) -> Result<SelectionQuery, Problem> {
+    if query.topic.is_none() {
+        return Err(Problem::of("topic", "is required to change a selection"));
+    }
+    Ok(SelectionQuery { series: query.series.or(Some(SeriesFilter::Exclude)), ..query })
+}
+
+/// Parses `by`, a duration with an optional sign, as milliseconds.
+pub(super) fn parse_offset(text: &str) -> Result<i64, Problem> {
+    // An unescaped plus sign in a URL arrives as a space.
+    let length = parse_duration(text.strip_prefix(['+', '-', ' ']).unwrap_or(text));
+    let length_ms = length.ok().and_then(|it| i64::try_from(it.as_millis()).ok());
+    let length_ms =
+        length_ms.ok_or_else(|| Problem::of("by", "expected a duration, such as 2h or -29m"))?;
+    Ok(if text.starts_with('-') { -length_ms } else { length_ms })
 }
 
 /// The query that selects the same messages at any time. `selection` was parsed from `query`.

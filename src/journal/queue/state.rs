@@ -32,6 +32,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::journal::broker::facts::BrokerFacts;
@@ -476,6 +478,18 @@ impl QueueState {
     pub(crate) fn scope_changes(&self) -> u64 {
         self.mode_changes + self.superseded_changes
     }
+}
+
+/// Changes whenever the messages of a queue enter or leave this process's store, even if the queue
+/// comes back. The token of a preview is valid only while the mark stays the same.
+pub(crate) fn handover_mark<'a>(states: impl IntoIterator<Item = &'a QueueState>) -> u32 {
+    let hash = |state: &QueueState| {
+        let QueueName { journal, broker, .. } = &state.name;
+        let seed = state.scope_changes() << 1 | u64::from(state.role() == Role::Loading);
+        xxh3_64_with_seed(format!("{journal}/{broker}").as_bytes(), seed) as u32
+    };
+    let used = states.into_iter().filter(|state| state.scope_changes() > 0);
+    used.map(hash).fold(0, u32::wrapping_add)
 }
 
 // === Queries of the state ===

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Journal;
 use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
 use crate::journal::queue::Queue;
-use crate::journal::queue::state::{Mode, QueueScope, QueueState, ScopeInputs};
+use crate::journal::queue::state::{Mode, QueueScope, QueueState, ScopeInputs, handover_mark};
 use crate::overrides::Overrides;
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 
@@ -64,6 +64,12 @@ impl Journal {
         let own = || queues.iter().filter(|queue| queue.is_own());
         own().any(|queue| queue.state().history.has_been_owned)
             && !own().any(|queue| queue.state().history.was_ahead_of_directory)
+    }
+
+    /// See [`handover_mark`].
+    pub(crate) fn handover_mark(&self) -> u32 {
+        let states = Vec::from_iter(self.queues.all().iter().map(|queue| queue.state()));
+        handover_mark(states.iter().map(|state| &**state))
     }
 
     /// Which journals a response of this proxy covers.

@@ -77,14 +77,41 @@ impl Store {
         let Some((lsn, held)) = self.shared.finder.find_with_body(id).await? else {
             return Ok(Changed::TooLate);
         };
-        let (position, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
-        let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
+        let position = (held.hold.due_ms, lsn);
         let mut hold = held.hold;
         hold.set_due(due_ms);
         if is_manual_run && hold.is_series() {
             hold.set_run_history(&RunHistory { manual_ms: due_ms, ..hold.run_history() });
         }
         hold.set_rescheduling(Rescheduling::new(self.shared.history.now_ms(), actor));
+        self.replace_record((id, position), hold, maybe_sent).await
+    }
+
+    /// Reschedules a message only if its current record is at `expected`.
+    pub(crate) async fn reschedule_record(
+        &self,
+        (id, expected): (TimerId, Lsn),
+        due_ms: EpochMs,
+        maybe_sent: bool,
+        rescheduling: Option<Rescheduling>,
+    ) -> Result<Changed, ChangeError> {
+        let latest = self.shared.finder.find_with_body(id).await?;
+        let Some((lsn, Held { mut hold, .. })) = latest.filter(|(lsn, _)| *lsn == expected) else {
+            return Ok(Changed::TooLate);
+        };
+        let position = (hold.due_ms, lsn);
+        hold.set_due(due_ms);
+        hold.set_rescheduling(rescheduling);
+        self.replace_record((id, position), hold, maybe_sent).await
+    }
+
+    async fn replace_record(
+        &self,
+        (id, position): (TimerId, Place),
+        mut hold: Hold,
+        maybe_sent: bool,
+    ) -> Result<Changed, ChangeError> {
+        let (topic, maybe_sent) = (hold.lane.topic.clone(), maybe_sent || hold.is_maybe_sent());
         if self.check_rewrite(&hold).is_err() {
             // The actor must not keep a message at the size limit from being rescheduled.
             hold.set_rescheduling(None);

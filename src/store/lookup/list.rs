@@ -5,8 +5,8 @@ use std::ops::Range;
 use super::current::CurrentView;
 use crate::clock::EpochMs;
 use crate::store::{
-    ExportId, Filter, Found, Held, Hold, LookupError, Loss, Lsn, MessagePage, PageCheck, Place,
-    Scan, Search, SearchPosition, SearchStep, TimerId,
+    ExportId, Filter, Found, Held, LookupError, Loss, Lsn, MessagePage, PageCheck, Place,
+    PreviewId, Scan, Search, SearchPosition, SearchStep, TimerId,
 };
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.
@@ -61,31 +61,6 @@ impl CurrentView<'_> {
         Ok((found, losses))
     }
 
-    /// The first page of [`Self::list_page`], but it omits no message that is rescheduled
-    /// meanwhile.
-    pub(crate) async fn list_with_rescheduled(
-        self,
-        filter: &Filter,
-        limit: usize,
-    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
-        let wanted = filter.clone();
-        let is_wanted = move |hold: &Hold| wanted.matches(hold.due_ms, &hold.lane);
-        let rescheduled = self.store.shared.queue.reschedules.watch(is_wanted.clone());
-        let (mut found, losses) = self.list_page(filter, None, limit).await?;
-        let mut unlisted = std::mem::take(&mut *rescheduled.lock());
-        for listed in &found {
-            unlisted.remove(&listed.held.id);
-        }
-        while found.len() < limit
-            && let Some(id) = unlisted.pop_first()
-        {
-            let latest = self.store.shared.finder.find(id).await?;
-            found.extend(latest.filter(|it| is_wanted(&it.held.hold) && self.includes(&it.held)));
-        }
-        found.sort_by_key(|it| (it.held.hold.due_ms, it.lsn));
-        Ok((found, losses))
-    }
-
     /// Reads a page of pending messages. Consistency and cost are as for [`Self::list_page`].
     ///
     /// The caller needs every message, so this starts the load of all that a takeover has deferred.
@@ -113,6 +88,14 @@ impl CurrentView<'_> {
         let mut step = self.store.shared.finder.search(search, position, is_superseded).await?;
         step.losses.extend(set_aside);
         Ok(step)
+    }
+
+    /// Starts following the matches of `filter`, which has a topic. Returns the end of the log.
+    pub(crate) fn begin_preview(self, filter: &Filter) -> Result<(PreviewId, Lsn), LookupError> {
+        self.store.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
+        self.load_all();
+        let topic = filter.topic.clone().unwrap_or_default();
+        Ok(self.store.previews().begin(topic, &filter.due_ms, || self.store.log_end()))
     }
 
     pub(crate) fn begin_export(

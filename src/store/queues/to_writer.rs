@@ -29,7 +29,7 @@ use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
 use crate::store::options::HOLD_TIMEOUT;
 use crate::store::tracking::export_tracker::ExportTracker;
-use crate::store::tracking::reschedule_watchers::RescheduleWatchers;
+use crate::store::tracking::preview_tracker::PreviewTracker;
 use crate::store::tracking::series_index::SeriesIndex;
 
 /// How long a completion may wait to share a write with other records.
@@ -169,7 +169,7 @@ pub(crate) struct CommitQueue {
     stall: Duration,
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
-    pub(crate) reschedules: RescheduleWatchers,
+    pub(crate) previews: PreviewTracker,
     pub(crate) series: Mutex<SeriesIndex>,
 }
 
@@ -179,9 +179,9 @@ impl CommitQueue {
         let (work, watchdog) = (Condvar::new(), Condvar::new());
         let failure = SetOnce::new();
         let exports = ExportTracker::new(Arc::clone(&clock));
-        let reschedules = RescheduleWatchers::default();
+        let previews = PreviewTracker::new(Arc::clone(&clock));
         let series = Mutex::default();
-        Self { state, work, watchdog, failure, stall, clock, exports, reschedules, series }
+        Self { state, work, watchdog, failure, stall, clock, exports, previews, series }
     }
 
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.

@@ -13,9 +13,8 @@ use super::scripted_journal::{BLOCKED_BROKER, ScriptedJournal};
 use super::withdraw::cancel;
 use super::*;
 use crate::api::cancel_steps::{CancelStep, ForwardedStep};
-use crate::api::changes::{self, CancelRangeQuery, Recall, Results};
+use crate::api::changes::{self, Recall, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
-use crate::api::journal::JournalScope;
 use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -26,8 +25,8 @@ use crate::peers::{PeerNetwork, Peers};
 use crate::remoting::command::Command;
 use crate::remoting::stored;
 use crate::timers::{
-    Operation, RangeCancel, RecallRequest, Selector, TimerError, TimerService, TimerSettings,
-    TopicScope,
+    Action, Confirm, Operation, RangePreview, RecallRequest, Selection, Selector, TimerError,
+    TimerService, TimerSettings, TopicScope,
 };
 
 const DUE: EpochMs = NOW + 3 * HOUR;
@@ -137,16 +136,15 @@ impl Cell {
 }
 
 async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
-    let filter = Filter { topic: Some(topic.clone().into()), ..Filter::default() };
-    let mut query = CancelRangeQuery { topic, ..CancelRangeQuery::default() };
-    let actor = &Actor::default();
-    loop {
-        let scope = JournalScope::default();
-        match (RangeCancel { service: timers, query: &query, scope, actor }).run(&filter).await {
-            Err(TimerError::Unconfirmed(preview)) => query.confirm = Some(preview.confirm),
-            changed => return Some(changed.ok()?.results),
-        }
-    }
+    let filter = Filter { topic: Some(topic.into()), ..Filter::default() };
+    let selection = &Selection { filter, ..Selection::default() };
+    let (pin, end) = match timers.preview_range(selection, 0).await.ok()? {
+        RangePreview::Empty(changed) => return Some(changed.results),
+        RangePreview::Matches { pin, end, .. } => (pin, end),
+    };
+    let (action, actor) = (Action::Cancel { has_backup: true }, &Actor::default());
+    let confirm = Confirm { timers, selection, pin, handover_mark: &|| 0, action, actor };
+    Some(confirm.run_until(end).await.ok()?.results)
 }
 
 pub(super) fn services(fixture: &StoreFixture, dir: &Path) -> Arc<NameService> {

@@ -298,14 +298,6 @@ fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     });
 }
 
-#[test]
-fn a_range_has_a_series_whose_segment_is_being_reclaimed() {
-    let all = Filter::default();
-    assert_always_found(|store, _| {
-        Ok(block_on(store.current().list_with_rescheduled(&all, 9))?.0.len())
-    });
-}
-
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
     let started = since_boot();
     let result = run();

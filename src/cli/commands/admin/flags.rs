@@ -126,6 +126,19 @@ fn restrict_cancel_selection(arg: Arg) -> Arg {
     }
 }
 
+/// Only `reschedule --all` applies more than the topic and the tag.
+fn restrict_reschedule_selection(arg: Arg) -> Arg {
+    let id = arg.get_id().to_string();
+    match id.as_str() {
+        "tag" => arg.requires("topic"),
+        "from" | "to" | "sent_from" | "sent_to" | "client" | "contains" | "series" | "by"
+        | "not_moved_since" | "confirm" => {
+            arg.requires("all").conflicts_with_all(["name", "schedule_name"])
+        }
+        _ => arg,
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminSubcommand {
     /// Look up a message by id, key or name and show its state.
@@ -194,19 +207,41 @@ pub(crate) enum AdminSubcommand {
     },
     /// Change the due time of held messages.
     ///
-    /// The messages keep their ids.
+    /// The messages keep their ids. With --all, it first prints a preview and a token for --confirm,
+    /// and then moves each message by the duration of --by. A token moves no message twice.
     ///
     /// Exit codes: 0 rescheduled, 1 undecided, incomplete or failed (safe to retry), 3 a message
     /// was cancelled or may already have been delivered, 4 not found.
-    #[command(mut_arg("schedule_name", |name| name.requires("topic")))]
+    #[command(group(ArgGroup::new("which").required(true).args(["name", "schedule_name", "all"])))]
+    #[command(mut_args(restrict_reschedule_selection))]
     Reschedule {
+        /// Message id, unique key or recall handle; with --topic, a message key.
+        #[arg(id = "name", value_name = "ID_OR_KEY")]
+        id_or_key: Option<String>,
+        /// Reschedule the message with this SCHEDULE_NAME.
+        #[arg(id = "schedule_name", long = "name", value_name = "NAME", requires = "topic", conflicts_with = "tag", value_parser = schedule_name)]
+        name: Option<String>,
+        /// Move every message of --topic that the other flags select. Series are left out, unless
+        /// --series says otherwise.
+        #[arg(long, requires = "topic", requires = "by", conflicts_with_all = ["due", "expect"])]
+        all: bool,
         #[command(flatten)]
-        selector: SelectorArgs,
+        selection: SelectionArgs,
+        /// With --all, the duration to add to each due time (2h, -29m). A time in the past means now.
+        #[arg(long, value_name = "DURATION")]
+        by: Option<String>,
+        /// With --all, leave out the messages that were rescheduled at or after this time. It
+        /// continues a reschedule whose token has ended.
+        #[arg(long, value_name = "TIME", value_parser = time)]
+        not_moved_since: Option<String>,
+        /// Confirmation token, printed by --all. Moves the previewed messages.
+        #[arg(long, value_name = "TOKEN")]
+        confirm: Option<String>,
         /// New due time: a date (2026-12-20T03:30:00+08:00), Unix milliseconds, or a duration from
         /// now (30m). 0s delivers immediately. +30m also counts from now, but is refused if it would
         /// move a message earlier.
-        #[arg(long, value_name = "TIME", value_parser = time)]
-        due: String,
+        #[arg(long, value_name = "TIME", value_parser = time, required_unless_present = "all")]
+        due: Option<String>,
         /// Expected number of matches. Required if more than 100 messages have the key.
         #[arg(long, value_name = "COUNT", requires = "topic")]
         expect: Option<usize>,

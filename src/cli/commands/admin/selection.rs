@@ -1,4 +1,5 @@
-//! `list` and `cancel --all`: repeat the steps of a search or a cancel, and add up their results.
+//! `list`, `cancel --all` and `reschedule --all`: repeat the steps of a search or a change, and add
+//! up their results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,14 +11,14 @@ use serde_json::{Value, json};
 
 use super::connection::AdminOptions;
 use super::render::Render;
-use super::{Exit, print, report};
+use super::{Exit, as_flags, print, report};
 use crate::api::changes::{Changed, Outcome, Results};
 use crate::api::client::{Request, Response};
 use crate::api::messages::{ListQuery, MatchedBy, Messages};
 use crate::api::problem::Problem;
 use crate::api::selection::{
-    CancelSelectionQuery, ScanProgress, SearchQuery, SelectionCancelled, SelectionFound,
-    SelectionQuery, WithSelection,
+    CancelSelectionQuery, RescheduleSelectionQuery, ScanProgress, SearchQuery, SelectionChanged,
+    SelectionFound, SelectionQuery, WithSelection,
 };
 use crate::api::series::first_names;
 use crate::api::{Merged, path};
@@ -26,18 +27,20 @@ use crate::clock::since_boot;
 
 const DEFAULT_LIMIT: usize = 100;
 const SAMPLES: usize = 10;
-/// A cancel shows this many messages for each outcome, and counts the rest.
+/// A change shows this many messages for each outcome, and counts the rest.
 const MAX_SHOWN: u64 = 100;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum SelectionCommand {
     List(SelectionQuery, ListQuery),
-    Preview(SelectionQuery),
+    /// The query has the duration, if the change is a reschedule.
+    Preview(SelectionQuery, SearchQuery),
     Cancel(SelectionQuery, CancelSelectionQuery),
+    Reschedule(SelectionQuery, RescheduleSelectionQuery),
 }
 
-/// Sends the steps of one search or cancel.
+/// Sends the steps of one search or change.
 struct Steps<'a> {
     proxy: &'a AdminOptions,
     selection: &'a SelectionQuery,
@@ -89,12 +92,32 @@ impl<'a> Steps<'a> {
 }
 
 impl SelectionCommand {
+    /// `reschedule --all`: its preview, or with a token its confirm.
+    pub(super) fn shift(
+        selection: SelectionQuery,
+        by: String,
+        not_moved_since: Option<String>,
+        token: Option<String>,
+    ) -> Self {
+        let Some(confirm) = token else {
+            let query = SearchQuery { by: Some(by), not_moved_since, ..SearchQuery::default() };
+            return Self::Preview(selection, query);
+        };
+        let query = RescheduleSelectionQuery { by, not_moved_since, confirm, cursor: None };
+        Self::Reschedule(selection, query)
+    }
+
     pub(super) async fn run(&self, proxy: &AdminOptions) -> anyhow::Result<Exit> {
         let result = match self {
             Self::List(selection, query) => list(Steps::new(proxy, selection), query).await,
-            Self::Preview(selection) => preview(Steps::new(proxy, selection)).await,
+            Self::Preview(selection, query) => preview(Steps::new(proxy, selection), query).await,
             Self::Cancel(selection, query) => {
-                cancel(Steps::new(proxy, selection), query.clone()).await
+                let query = |cursor| CancelSelectionQuery { cursor, ..query.clone() };
+                confirm(Steps::new(proxy, selection), &CANCEL, query).await
+            }
+            Self::Reschedule(selection, query) => {
+                let query = |cursor| RescheduleSelectionQuery { cursor, ..query.clone() };
+                confirm(Steps::new(proxy, selection), &RESCHEDULE, query).await
             }
         };
         let problem = match result {
@@ -154,8 +177,10 @@ async fn indexed_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Resul
     Ok(page)
 }
 
-async fn preview(mut steps: Steps<'_>) -> anyhow::Result<Exit> {
-    let query = SearchQuery { limit: Some(SAMPLES), preview: Some(true), ..SearchQuery::default() };
+async fn preview(mut steps: Steps<'_>, query: &SearchQuery) -> anyhow::Result<Exit> {
+    let verb = if query.by.is_some() { RESCHEDULE.verb } else { CANCEL.verb };
+    let is_cancel = query.by.is_none();
+    let query = SearchQuery { limit: Some(SAMPLES), preview: Some(true), ..query.clone() };
     let all = steps.search(query).await?;
     let SelectionFound { messages, matched, series, series_names, confirm, warning, .. } =
         all.body.clone();
@@ -167,11 +192,15 @@ async fn preview(mut steps: Steps<'_>) -> anyhow::Result<Exit> {
     }
     if series > 0 {
         let names = first_names(series_names.iter().take(SAMPLES));
-        text.line(format!("This ends {series} series for good, such as {names}."));
+        text.line(if is_cancel {
+            format!("This ends {series} series for good, such as {names}.")
+        } else {
+            format!("This moves the next occurrence of {series} series, such as {names}.")
+        });
     }
     if let Some(token) = &confirm {
         text.line(format!(
-            "matching messages: {matched}. Nothing was cancelled yet: repeat it with --confirm \
+            "matching messages: {matched}. Nothing was {verb} yet: repeat it with --confirm \
              {token}"
         ));
     }
@@ -179,15 +208,37 @@ async fn preview(mut steps: Steps<'_>) -> anyhow::Result<Exit> {
     Ok(if confirm.is_some() || all.is_partial() { Exit::Failed } else { Exit::Done })
 }
 
-/// The results of all steps of a cancel.
-struct CancelTotals {
+/// How the command sends and reports a kind of change.
+struct Change {
+    method: Method,
+    success: Outcome,
+    verb: &'static str,
+    /// What to do about an incomplete result.
+    remedy: &'static str,
+}
+
+const CANCEL: Change = Change {
+    method: Method::DELETE,
+    success: Outcome::Cancelled,
+    verb: "cancelled",
+    remedy: "repeat it without --confirm",
+};
+const RESCHEDULE: Change = Change {
+    method: Method::PATCH,
+    success: Outcome::Rescheduled,
+    verb: "moved",
+    remedy: "repeat it with the same token, which moves no message twice",
+};
+
+/// The results of all steps of a change.
+struct Totals {
     /// Has the first messages of each outcome, and every series that has ended.
     shown: Merged<Changed>,
     counts: BTreeMap<Outcome, u64>,
     saved: Vec<String>,
 }
 
-impl CancelTotals {
+impl Totals {
     fn add(&mut self, step: Changed) {
         self.saved.extend(step.saved);
         for result in step.results.messages {
@@ -200,13 +251,20 @@ impl CancelTotals {
     }
 }
 
-async fn cancel(mut steps: Steps<'_>, mut query: CancelSelectionQuery) -> anyhow::Result<Exit> {
+/// `query` makes the parameters of a step from its cursor.
+async fn confirm<Q: Serialize>(
+    mut steps: Steps<'_>,
+    change: &Change,
+    query: impl Fn(Option<String>) -> Q,
+) -> anyhow::Result<Exit> {
     let shown = Merged::complete(Changed::new(MatchedBy::Filter, Results::default()));
-    let mut totals = CancelTotals { shown, counts: BTreeMap::new(), saved: Vec::new() };
+    let mut totals = Totals { shown, counts: BTreeMap::new(), saved: Vec::new() };
+    let mut cursor = None;
     loop {
-        let step = match steps.send::<SelectionCancelled>(Method::DELETE, &query).await {
+        let sent = steps.send::<SelectionChanged>(change.method.clone(), query(cursor.clone()));
+        let step = match sent.await {
             Ok(step) => totals.shown.add_missing(step),
-            Err(err) if query.cursor.is_none() => return Err(err),
+            Err(err) if cursor.is_none() => return Err(err),
             // The results of the earlier steps must still be shown.
             Err(err) => {
                 totals.shown.problems.push(format!("{err:#}"));
@@ -214,15 +272,15 @@ async fn cancel(mut steps: Steps<'_>, mut query: CancelSelectionQuery) -> anyhow
             }
         };
         totals.add(step.changed);
-        let cancelled = totals.counts.get(&Outcome::Cancelled).copied().unwrap_or(0);
-        steps.report(&step.progress, cancelled, "cancelled");
-        query.cursor = step.progress.cursor;
-        if query.cursor.is_none() {
+        let changed = totals.counts.get(&change.success).copied().unwrap_or(0);
+        steps.report(&step.progress, changed, change.verb);
+        cursor = step.progress.cursor;
+        if cursor.is_none() {
             break;
         }
     }
-    let CancelTotals { mut shown, counts, saved } = totals;
-    let exit = shown.body.exit(&Method::DELETE, shown.is_partial());
+    let Totals { mut shown, counts, saved } = totals;
+    let exit = shown.body.exit(&change.method, shown.is_partial());
     let mut text = Text::default();
     shown.body.render(&mut text);
     let counts = BTreeMap::from_iter(counts.into_iter().map(|(it, count)| (it.as_str(), count)));
@@ -231,7 +289,7 @@ async fn cancel(mut steps: Steps<'_>, mut query: CancelSelectionQuery) -> anyhow
     saved.iter().for_each(|files| text.field("saved", files));
     add_missing(&mut text, &shown);
     if exit == Exit::Failed {
-        text.line("INCOMPLETE: matching messages may remain; repeat it without --confirm");
+        text.line(format!("INCOMPLETE: matching messages may remain; {}", change.remedy));
     }
     shown.body.complete = exit != Exit::Failed;
     if !saved.is_empty() {
@@ -245,5 +303,5 @@ async fn cancel(mut steps: Steps<'_>, mut query: CancelSelectionQuery) -> anyhow
 
 fn add_missing<T>(text: &mut Text, all: &Merged<T>) {
     text.field("unanswered", all.unanswered.join(", "));
-    text.field("problems", all.problems.join(", "));
+    text.field("problems", as_flags(&all.problems.join(", ")));
 }

@@ -14,7 +14,8 @@ use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
 use crate::store::keys::hash::{key_hash, key_hashes, split_keys};
 use crate::store::keys::message_key::MessageKey;
-use crate::store::message::{Held, TimerId};
+use crate::store::message::{Held, Lsn, TimerId};
+use crate::store::tracking::preview_tracker::PreviewTracker;
 
 /// Stands for any topic in key hashes. No real topic is empty.
 const ANY_TOPIC: &[u8] = b"";
@@ -32,6 +33,17 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Tells the previews that the message is about to complete.
+    pub(in crate::store) fn report_to(&self, previews: &PreviewTracker, completion: Completion) {
+        let topic = &self.details.topic;
+        if completion == Completion::Transferred {
+            previews.record_transfer(topic, self.id);
+        } else {
+            // The position of its first record stands in for that of its current one.
+            previews.record_departure(topic, (self.details.due_ms, Lsn(self.id.0)), self.id);
+        }
+    }
+
     /// Extracts the history data from a held message, except for its tag.
     pub fn of(held: &Held) -> Self {
         Self::with_tag(held, |_| None)

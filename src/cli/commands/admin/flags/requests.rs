@@ -41,7 +41,7 @@ impl AdminSubcommand {
                     let query = CancelSelectionQuery { confirm, cursor: None, no_backup };
                     SelectionCommand::Cancel(selection.into(), query).into()
                 }
-                None => SelectionCommand::Preview(selection.into()).into(),
+                None => SelectionCommand::Preview(selection.into(), <_>::default()).into(),
             },
             Self::Cancel { id_or_key, name, selection, expect, .. }
                 if id_or_key.is_some() || name.is_some() =>
@@ -65,7 +65,15 @@ impl AdminSubcommand {
                 };
                 command::<Changed>(delete(path::TIMERS).query(&query))
             }
-            Self::Reschedule { selector, due, expect } => selector.reschedule(due, expect),
+            Self::Reschedule { by: Some(by), selection, not_moved_since, confirm, .. } => {
+                SelectionCommand::shift(selection.into(), by, not_moved_since, confirm).into()
+            }
+            Self::Reschedule { id_or_key, name, selection, due, expect, .. } => {
+                let SelectionArgs { topic, tag, .. } = selection;
+                // Clap requires the due time unless --all is given.
+                SelectorArgs { id_or_key, name, topic, tag }
+                    .reschedule(due.unwrap_or_default(), expect)
+            }
             Self::Health => command::<Live>(Request::get(path::LIVE)),
             Self::Status => command::<Status>(Request::get(path::STATUS)),
             Self::Topics => command::<Topics>(Request::get(path::TOPICS)),
