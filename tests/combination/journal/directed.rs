@@ -24,6 +24,7 @@ mod readiness;
 mod reassignment;
 mod renames;
 mod roster;
+mod selections;
 mod slave_outage;
 mod standby_restart;
 mod standbys;

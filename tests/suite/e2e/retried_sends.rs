@@ -257,6 +257,30 @@ async fn bulk_cancels_ranges_and_recalls_cover_copies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shift_moves_each_copy_once() {
+    let proxies = Proxies::start(2).await;
+    let start_ms = proxies.clock.now();
+    // Both attempts of A are selected, but only the first one of B.
+    proxies.send_twice([0, 1], "A", HOUR).await;
+    proxies.send_twice([1, 0], "B", HOUR).await;
+    let end_ms = start_ms + HOUR + TIMEOUT + 1;
+    let path = format!("/api/v1/selection?topic=Orders&to={end_ms}&by=1h");
+    let proxy = proxies.last();
+    let (_, preview) = proxy.json(&format!("{path}&preview=true")).await;
+    assert_eq!(preview["matched"], 3, "{preview}");
+    let confirm = format!("{path}&confirm={}", preview["confirm"].as_str().unwrap());
+    for _ in 0..2 {
+        let (_, response) = proxy.http_json("PATCH", &confirm, "").await;
+        assert_eq!(outcomes(&response), ["moved"; 3], "{response}");
+        let (_, page) = proxy.json("/api/v1/timers?topic=Orders").await;
+        let due_times = page["messages"].as_array().unwrap().iter();
+        let due_times = due_times.map(|it| it["dueMs"].as_i64().unwrap() - start_ms - 2 * HOUR);
+        assert_eq!(Vec::from_iter(due_times), [0, TIMEOUT, TIMEOUT, 2 * TIMEOUT]);
+    }
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_peer_may_hold_a_copy() {
     let mut proxies = Proxies::start(2).await;
     let [_, id] = proxies.send_twice([0, 1], "A", HOUR).await;

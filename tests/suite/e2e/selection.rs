@@ -1,10 +1,10 @@
-//! Searching, exporting and cancelling a selection.
+//! Searching, exporting, cancelling and rescheduling a selection.
 
 use serde_json::{Value, json};
 
 use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
 use super::peers::{call_all_peers, proxy};
-use super::timer_api::{order, outcomes};
+use super::timer_api::{order, outcomes, run_cli};
 use super::transfer_cancels::import;
 use crate::support::peer::ScriptedPeer;
 
@@ -150,6 +150,120 @@ async fn another_proxy_imports_the_backup_of_a_cancel() {
     clock.set(START + 70_000);
     target.delivered(2).await;
     source.delivered(1).await;
+    target.stop().await;
+    source.stop().await;
+}
+
+/// Runs the preview of a command, and returns its token.
+async fn token_of(proxy: &Proxy, command: &str) -> String {
+    let (code, text) = run(proxy, command).await;
+    assert_eq!(code, 1, "{text}");
+    let (_, token) = text.rsplit_once("repeat it with --confirm ").expect(&text);
+    token.split_whitespace().next().unwrap().to_owned()
+}
+
+async fn run(proxy: &Proxy, command: &str) -> (i32, String) {
+    run_cli(proxy, &Vec::from_iter(command.split(' '))).await
+}
+
+/// The due times of all pending messages, in minutes from the start.
+async fn due_minutes(proxy: &Proxy) -> Vec<i64> {
+    let page = search(proxy, "topic=Orders&limit=10000").await;
+    let messages = page["messages"].as_array().unwrap().iter();
+    messages.map(|it| (it["dueMs"].as_i64().unwrap() - START) / 60_000).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_confirm_reports_what_was_delivered_since_the_preview() {
+    for command in ["cancel --all", "cancel", "reschedule --all --by 1h"] {
+        let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+        let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+        let delays = [[1_000; 40].as_slice(), &[60_000; 60], &[0x10_0000, 500]].concat();
+        let sends = (0..).zip(delays).map(|(number, delay_ms)| order(number, "a", delay_ms));
+        hold_all(&mut proxy.client().await, sends.collect()).await;
+        clock.advance(500);
+        proxy.delivered(1).await;
+        proxy.pending(101).await;
+
+        let command = format!("{command} --topic Orders --to 2m");
+        let token = token_of(&proxy, &command).await;
+        clock.advance(500);
+        proxy.delivered(41).await;
+        let expected = if command.starts_with("cancel") { "never" } else { "moved" };
+        // The repeat stands for a lost response.
+        for _ in 0..2 {
+            let (code, text) = run(&proxy, &format!("{command} --confirm {token} --json")).await;
+            let response: Value = serde_json::from_str(&text).expect(&text);
+            let count = |outcome| outcomes(&response).iter().filter(|it| **it == outcome).count();
+            assert_eq!((code, count("delivered"), count(expected)), (3, 40, 60), "{text}");
+        }
+        proxy.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_negative_duration_lets_time_pass() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let proxy = Proxy::for_broker(&broker.address(), clock).await;
+    let sends = vec![order(1, "a", 30 * 60_000), order(2, "a", 90 * 60_000)];
+    hold_all(&mut proxy.client().await, sends).await;
+    for (by, delivered, expected) in [("-29m", 0, &[1, 61][..]), ("-2m", 1, &[59])] {
+        let command = format!("reschedule --all --topic Orders --by {by}");
+        let token = token_of(&proxy, &command).await;
+        let (code, text) = run(&proxy, &format!("{command} --confirm {token}")).await;
+        assert!(code == 0 && text.contains("2 moved"), "{text}");
+        proxy.delivered(delivered).await;
+        proxy.pending(expected.len() as i64).await;
+        assert_eq!(due_minutes(&proxy).await, expected);
+    }
+    let (code, text) = run(&proxy, "reschedule --all --topic Orders --by 4000d").await;
+    assert!(code == 1 && text.contains("--max-delay"), "{text}");
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_step_or_repeat_moves_a_message_twice() {
+    const COUNT: u32 = 6_500;
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    for first in (0..COUNT).step_by(500) {
+        hold_all(&mut client, (first..first + 500).map(|it| order(it, "a", 60_000)).collect())
+            .await;
+    }
+    let confirmed = preview(&proxy, "topic=Orders&by=1m", COUNT).await;
+    for (method, query) in
+        [("PATCH", confirmed.replace("1m", "2m")), ("DELETE", confirmed.replace("&by=1m", ""))]
+    {
+        assert_eq!(proxy.http(method, &format!("/api/v1/selection?{query}"), "").await.0, 400);
+    }
+
+    // The response to the first step is lost, and the moved messages still match.
+    let lost = proxy.http_json("PATCH", &format!("/api/v1/selection?{confirmed}"), "").await.1;
+    assert!(lost["cursor"].is_string(), "the confirm needs several steps");
+    for _ in 0..2 {
+        let done = steps(&proxy, "PATCH", &confirmed).await;
+        assert_eq!(Vec::from_iter(done.iter().flat_map(outcomes)), ["moved"; COUNT as usize]);
+        assert_eq!(due_minutes(&proxy).await, [2; COUNT as usize]);
+    }
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_ends_with_each_import() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let source = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let target = Proxy::for_broker(&broker.address(), clock).await;
+    hold_all(&mut source.client().await, vec![order(1, "a", 60_000), order(2, "a", 60_000)]).await;
+    hold_all(&mut target.client().await, vec![order(3, "a", 60_000)]).await;
+    for (count, line) in (1..).zip(source.get("/api/v1/export").await.1.lines()) {
+        let confirmed = preview(&target, "topic=Orders", count).await;
+        assert_eq!(import(&target, "", line).await, ["held"]);
+        let (status, text) =
+            target.http("DELETE", &format!("/api/v1/selection?{confirmed}"), "").await;
+        assert!(status == 409 && text.contains("preview again"), "{text}");
+    }
+    target.pending(3).await;
     target.stop().await;
     source.stop().await;
 }

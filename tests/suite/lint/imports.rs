@@ -21,7 +21,7 @@ const STORE: [&str; 54] = [
     "corruption",
     "loss",
     "export_tracker",
-    "reschedule_watchers",
+    "preview_tracker",
     "series_index",
     "thread",
     "level",

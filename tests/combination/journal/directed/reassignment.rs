@@ -165,7 +165,7 @@ fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
 }
 
 #[test]
-fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
+fn a_token_ends_when_its_message_is_reassigned() {
     for history in ["--history=0s", "--history=1h"] {
         let mut test = Test::new(Setup::default());
         test.group.flags(A).push(history.into());
@@ -176,6 +176,11 @@ fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
         let confirmed = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
         test.force_redirect("broker-a", "broker-b");
         test.await_counts(0, 1);
+        let refusal = test.group.api(A, "DELETE", &confirmed, "");
+        assert!(refusal.status == 409 && refusal.body.contains("preview again"), "{refusal:?}");
+        test.group.settle();
+        let preview = test.group.api(A, "DELETE", &range, "").json();
+        let confirmed = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
         let response = test.group.api(A, "DELETE", &confirmed, "").json();
         assert_eq!(response["messages"][0]["outcome"], "never", "{history}: {response}");
         test.await_counts(0, 0);

@@ -10,6 +10,8 @@ use crate::journal::{A, B};
 
 /// The word for a change that no cell can expect, such as that of a bystander.
 const UNEXPECTED: &str = "UNEXPECTED";
+/// What the rows give to `--by`.
+const SHIFT_MS: i64 = 7 * 60_000;
 const LIFTED: [&str; 2] = ["was paused: ", r#""removed""#];
 
 pub(super) struct Change {
@@ -107,9 +109,11 @@ fn is_evacuation(removed: &[Pending], added: &[Pending]) -> bool {
 }
 
 fn reschedule(old: &Pending, new: &Pending, target: &Target) -> Change {
-    let is_as_requested = old.content.body == target.body
-        && new.content == old.content
-        && new.due_ms == target.later_ms;
+    let is_target = old.content.body == target.body && new.content == old.content;
+    if is_target && new.due_ms == old.due_ms + SHIFT_MS {
+        return Change::new("SHIFTED", format!("{old:?} is now {new:?}")).stated_as(&[&old.id]);
+    }
+    let is_as_requested = is_target && new.due_ms == target.later_ms;
     let word = if is_as_requested { "MOVED" } else { UNEXPECTED };
     let change = Change::new(word, format!("{old:?} is now {new:?}"));
     change.stated_as(&[&old.id]).stated_as(&[&stamp(new.due_ms)])

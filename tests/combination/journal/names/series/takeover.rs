@@ -121,52 +121,32 @@ fn a_cancel_at_the_standby_outlasts_the_handback() {
 }
 
 #[test]
-fn a_range_cancel_covers_a_peer_that_has_stopped_since_its_preview() {
-    for has_later_message in [false, true] {
-        let mut test = Test::timed_pair();
-        for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
-            test.accept(at, &series(name, "1d"));
-        }
-        let range = format!("timers?topic={TOPIC}&to=3d");
-        let preview = test.group.api(B, "DELETE", &range, "").json();
-        assert_eq!(preview["count"], 3, "{preview}");
-        if has_later_message {
-            test.accept(A, &series("later", "1d"));
-        }
-        test.group.stop(A);
-        test.group.await_owner(B, A);
-        let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
-        let response = test.group.api(B, "DELETE", &confirm, "").json();
-        assert_eq!(response["complete"], !has_later_message, "{response}");
-        assert_eq!(test.list_series(B).len(), if has_later_message { 3 } else { 0 });
+fn a_range_needs_a_new_preview_after_each_handover() {
+    let mut test = Test::timed_pair();
+    for (at, name) in [(A, "first"), (A, "second")] {
+        test.accept(at, &series(name, "1d"));
     }
-}
-
-#[test]
-fn a_range_cancel_covers_a_peer_that_has_returned_since_its_preview() {
-    for stops_again in [false, true] {
-        let mut test = Test::timed_pair();
-        for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
-            test.accept(at, &series(name, "1d"));
-        }
-        test.group.stop(A);
-        test.group.await_owner(B, A);
-        let range = format!("timers?topic={TOPIC}&to=3d");
+    let range = format!("timers?topic={TOPIC}&to=3d");
+    let preview = |test: &Test| {
         let preview = test.group.api(B, "DELETE", &range, "").json();
-        assert_eq!(preview["count"], 3, "{preview}");
-        test.group.start(A);
-        test.group.await_recovery();
-        if stops_again {
+        assert_eq!(preview["count"], 2, "{preview}");
+        format!("{range}&confirm={}", preview["confirm"].as_str().unwrap())
+    };
+    for is_return in [false, true, false] {
+        let confirm = preview(&test);
+        if is_return {
+            test.group.start(A);
+            test.group.await_recovery();
+        } else {
             test.group.stop(A);
             test.group.await_owner(B, A);
         }
-        let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
-        let response = test.group.api(B, "DELETE", &confirm, "").json();
-        assert_eq!(response["complete"], true, "{response}");
-        let outcomes = response["messages"].as_array().unwrap().iter().map(|it| &it["outcome"]);
-        assert_eq!(Vec::from_iter(outcomes), ["never"; 3], "{response}");
-        assert_eq!(test.list_series(B).len(), 0);
+        let response = test.group.api(B, "DELETE", &confirm, "");
+        assert_eq!((response.status, test.list_series(B).len()), (409, 2), "{response:?}");
     }
+    let response = test.group.api(B, "DELETE", &preview(&test), "").json();
+    assert_eq!(response["complete"], true, "{response}");
+    assert_eq!(test.list_series(B).len(), 0);
 }
 
 #[test]
