@@ -47,8 +47,6 @@ pub(crate) use self::members::Member;
 use self::members::MembersFile;
 pub(crate) use self::missing::Missing;
 pub(crate) use self::network::PeerNetwork;
-#[cfg(test)]
-pub(crate) use self::owners::Owners;
 use self::resolution::Resolution;
 pub(crate) use self::responses::{LOCAL, Responses};
 use self::scope::ScopeSource;

@@ -8,12 +8,12 @@ use super::missing::Missing;
 use crate::api::journal::JournalScope;
 
 /// What the responding proxies own.
-pub(crate) struct Owners<'a> {
-    pub(crate) scopes: &'a [JournalScope],
+pub(super) struct Owners<'a> {
+    pub(super) scopes: &'a [JournalScope],
     /// The known peers, by store id.
-    pub(crate) members: &'a BTreeMap<String, Member>,
+    pub(super) members: &'a BTreeMap<String, Member>,
     /// This proxy is or has a standby, so the journals identify every proxy that has messages.
-    pub(crate) is_in_group: bool,
+    pub(super) is_in_group: bool,
 }
 
 impl Owners<'_> {
@@ -35,13 +35,13 @@ impl Owners<'_> {
     }
 
     /// Whether other proxies respond in place of this peer. It may have stale copies.
-    pub(crate) fn is_replaced(&self, peer: &Missing) -> bool {
+    pub(super) fn is_replaced(&self, peer: &Missing) -> bool {
         let is_replaced = |it: &Member| it.journal.iter().any(|name| self.is_taken_over(name));
         self.matching_members(peer).next().is_some() && self.matching_members(peer).all(is_replaced)
     }
 
     /// Whether a request is incomplete without the response of this peer.
-    pub(crate) fn needs(&self, peer: &Missing) -> bool {
+    pub(super) fn needs(&self, peer: &Missing) -> bool {
         if self.matching_members(peer).next().is_none() {
             return !self.is_in_group || matches!(peer, Missing::LoadBalanced(_));
         }
@@ -51,7 +51,7 @@ impl Owners<'_> {
     }
 
     /// The peers and journals that make a request incomplete, given the `unanswered` peers.
-    pub(crate) fn missing(&self, mut unanswered: BTreeSet<Missing>) -> BTreeSet<Missing> {
+    pub(super) fn missing(&self, mut unanswered: BTreeSet<Missing>) -> BTreeSet<Missing> {
         unanswered.retain(|peer| self.needs(peer));
         unanswered.extend(self.unrecovered());
         if unanswered.is_empty() {

@@ -27,7 +27,7 @@ pub(crate) struct PeerTable {
     /// Why each peer gave no valid response in the last synchronization.
     pub(super) failures: BTreeMap<Missing, String>,
     /// The journal scopes of the peers in the last exchange.
-    pub(super) last_scopes: Vec<JournalScope>,
+    pub(crate) last_scopes: Vec<JournalScope>,
     pub(super) states: Arc<PeerStates>,
     /// The latest processes that were found to belong to this cluster. That holds while they run.
     pub(super) verified: VecDeque<String>,

@@ -1,4 +1,5 @@
-//! A seeded simulation of the real journal: its supervisor, workers, outboxes and copies.
+//! A seeded simulation of the real journal (its supervisor, workers, outboxes and copies) and of
+//! the real coordinator.
 //!
 //! Each process has a runtime with paused time, which the simulation advances in ticks on one
 //! thread. The store, the files and the brokers are in memory. A ledger checks the guarantees.
@@ -35,7 +36,7 @@ const REPEATED_FREEZE_SEEDS: u64 = 3;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
-const FIRST_FREEZE_SEED: u64 = 141;
+const FIRST_FREEZE_SEED: u64 = 180;
 
 #[test]
 fn random_faults_keep_the_guarantees() {
@@ -156,19 +157,60 @@ fn a_cancel_that_waits_while_its_queue_is_taken_over_is_not_confirmed() {
     assert_eq!(group::run(41_001_457, group::Event::CutOffFromBrokers, None).violation, None);
 }
 
+/// Searches the seeds from `first` on for one in which the defect causes the expected violation.
+/// That seed must pass without the defect.
+#[track_caller]
+fn assert_group_detects(
+    (event, defect): (group::Event, Defect),
+    first: u64,
+    is_expected: impl Fn(&Violation) -> bool,
+) {
+    let count = std::env::var("JOURNAL_SEEDS").map_or(0, |it| it.parse().unwrap());
+    let mut seeds = first..first + count.max(MAX_DEFECT_SEEDS);
+    let run = |seed, defect| group::run(seed, event, defect).violation;
+    let seed = seeds.find(|seed| run(*seed, Some(defect)).is_some_and(|it| is_expected(&it)));
+    let seed = seed.unwrap_or_else(|| panic!("{defect:?} was not detected"));
+    println!("seed {seed} detects {defect:?}");
+    assert_eq!(run(seed, None), None, "{seed}");
+}
+
+fn is_cancelled_but_delivered(violation: &Violation) -> bool {
+    matches!(violation, Violation::CancelledButDelivered { .. })
+}
+
+fn changes_later_message(violation: &Violation) -> bool {
+    matches!(violation, Violation::ChangedLaterMessage { .. })
+}
+
 #[test]
 fn a_freeze_needs_the_record_the_fence_and_the_replay() {
     for defect in [Defect::NoRecord, Defect::NoFence, Defect::NoReplay] {
-        let run = |seed| group::run(seed, group::Event::Freeze, Some(defect)).violation;
-        let seeds = FIRST_FREEZE_SEED..FIRST_FREEZE_SEED + MAX_DEFECT_SEEDS;
-        let is_detected = seeds.filter_map(run).any(|violation| {
-            matches!(
-                violation,
-                Violation::CancelledButDelivered { .. } | Violation::ChangedLaterMessage { .. }
-            )
+        assert_group_detects((group::Event::Freeze, defect), FIRST_FREEZE_SEED, |it| {
+            is_cancelled_but_delivered(it) || changes_later_message(it)
         });
-        assert!(is_detected, "{defect:?} was not detected");
     }
+}
+
+#[test]
+fn a_restart_needs_the_retry_across_a_handover() {
+    assert_group_detects((group::Event::Restart, Defect::NoHandoverRetry), 0, |it| {
+        matches!(it, Violation::Unconfirmed { .. })
+    });
+}
+
+#[test]
+fn a_change_needs_the_check_of_the_owners() {
+    assert_group_detects(
+        (group::Event::Crash, Defect::NoOwnerCheck),
+        0,
+        is_cancelled_but_delivered,
+    );
+}
+
+#[test]
+fn a_token_must_end_although_its_queue_comes_back() {
+    let case = (group::Event::Freeze, Defect::TokenOfOwners);
+    assert_group_detects(case, 0, is_cancelled_but_delivered);
 }
 
 #[test]
@@ -180,13 +222,8 @@ fn a_proxy_that_freezes_repeatedly_keeps_the_guarantees() {
 
 #[test]
 fn a_repeated_freeze_needs_the_freeze_deadline() {
-    let run = |seed, defect| group::run(seed, group::Event::RepeatedFreeze, defect).violation;
-    let changes_later_message = |seed: &u64| {
-        let violation = run(*seed, Some(Defect::NoFreezeDeadline));
-        matches!(violation, Some(Violation::ChangedLaterMessage { .. }))
-    };
-    let seed = (0..MAX_DEFECT_SEEDS).find(changes_later_message).expect("a seed with the fault");
-    assert_eq!(run(seed, None), None, "{seed}");
+    let case = (group::Event::RepeatedFreeze, Defect::NoFreezeDeadline);
+    assert_group_detects(case, 0, changes_later_message);
 }
 
 #[test]

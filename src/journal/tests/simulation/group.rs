@@ -1,9 +1,12 @@
-//! A group of two or three proxies under one event, with applications that retry their requests.
-//! It checks the availability that the contract promises, as well as its safety.
+//! A group of two or three proxies under one event, with applications that retry their requests
+//! after a fault. It checks the availability that the contract promises, as well as its safety.
 
 mod network;
 mod operator;
+mod peer_link;
 mod requests;
+mod selections;
+mod selector;
 pub(super) mod transitions;
 
 use std::sync::Arc;
@@ -14,9 +17,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 
-use self::network::Network;
+use self::network::{Limits, Network, NewMessage};
 use self::operator::Operator;
-use self::requests::{Change, SendRequest};
+use self::requests::Change;
+use self::selector::Selector;
 use super::ledger::{Outcome, Violation};
 use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
 use crate::api::journal::Replication;
@@ -86,6 +90,7 @@ impl Event {
         EVENTS[usize::try_from(seed % EVENTS.len() as u64).unwrap()]
     }
 
+    /// Whether every change must be confirmed at its first attempt.
     fn is_planned(self) -> bool {
         matches!(self, Self::Restart | Self::RestartOnEmptyDisk | Self::RestartDuringSlaveOutage(_))
     }
@@ -93,6 +98,10 @@ impl Event {
     /// Whether every send must get code 0 at its first attempt.
     fn is_harmless(self) -> bool {
         self.is_planned() || matches!(self, Self::SlaveOutage(_))
+    }
+
+    fn limits(self) -> Limits {
+        if self.is_planned() { Limits::PLANNED } else { Limits::FAULT }
     }
 
     fn is_at_broker(self) -> bool {
@@ -136,6 +145,7 @@ struct Run {
     /// When the event ends.
     until: Duration,
     operator: Operator,
+    selector: Option<Selector>,
     /// The time limits of the requests count from then on.
     excused_until: Duration,
 }
@@ -144,6 +154,7 @@ pub(super) fn run(seed: u64, event: Event, defect: Option<Defect>) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let world = World::start(Shared { defect, ..two_brokers(&mut rng) });
     let mut run = Run::new(world, rng, event, KEYS);
+    run.selector = Some(Selector::new(run.rng.random()));
     run.run_event();
     run.finish()
 }
@@ -176,6 +187,7 @@ impl Run {
             event,
             until: Duration::ZERO,
             operator: Operator::default(),
+            selector: None,
             excused_until: Duration::ZERO,
         }
     }
@@ -303,11 +315,18 @@ impl Run {
     fn begin_shutdown(&mut self, machine: usize) {
         self.network.is_leaving[machine] = true;
         self.run_for(10 * TICK);
-        while self.is_in_handover(machine) && !self.world.has_failed() {
+        while (self.is_in_handover(machine) || self.must_drain(machine)) && !self.world.has_failed()
+        {
             self.run_for(TICK);
         }
         self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
         self.network.is_leaving[machine] = false;
+    }
+
+    /// A stopping proxy responds to the changes that it has begun.
+    fn must_drain(&self, machine: usize) -> bool {
+        let mut changing = self.clients.iter().filter(|it| matches!(it.task, Task::Change(_)));
+        changing.any(|client| client.attempt.as_ref().is_some_and(|(_, at, _)| *at == machine))
     }
 
     fn is_in_handover(&self, machine: usize) -> bool {
@@ -368,11 +387,15 @@ impl Run {
 
     fn run_for(&mut self, duration: Duration) {
         let end = self.world.now() + duration;
+        self.network.set_limits(self.event.limits());
         while self.world.now() < end && !self.world.has_failed() {
             let mut clients = std::mem::take(&mut self.clients);
             clients.iter_mut().for_each(|client| self.step(client));
             self.clients = clients;
             self.operator.step(&self.world, &self.network, &mut self.rng);
+            if let Some(selector) = &mut self.selector {
+                selector.step(&self.world, &self.network);
+            }
             self.network.deliver(&self.world);
             self.world.tick();
         }
@@ -391,6 +414,10 @@ impl Run {
             Err(oneshot::error::TryRecvError::Empty) if now < *deadline => return,
             _ if self.event.is_harmless() && matches!(client.task, Task::Send) => {
                 self.report_unavailable(client);
+            }
+            _ if self.event.is_planned() => {
+                let (key, since) = (client.key.clone(), client.since);
+                self.world.shared.ledger.lock().report(Violation::Unconfirmed { key, since });
             }
             _ => client.avoided = Some(*machine),
         }
@@ -430,22 +457,23 @@ impl Run {
         let Some(&machine) = machines.choose(&mut self.rng).filter(|_| now >= client.since) else {
             return;
         };
-        let response = match &client.task {
+        let (response, timeout) = match &client.task {
             Task::Send => {
-                let delay_ms = self.rng.random_range(500..4_000);
-                let due_ms = self.world.shared.wall_ms() + delay_ms;
-                let broker = self.world.name_in_routes(machine, client.broker);
-                let mut ledger = self.world.shared.ledger.lock();
-                let index = ledger.add(NAMES[machine], &broker, due_ms);
-                ledger.messages[index].key.clone_from(&client.key);
-                drop(ledger);
+                let message = NewMessage {
+                    key: client.key.clone(),
+                    broker: client.broker,
+                    delay_ms: self.rng.random_range(500..4_000),
+                    is_named: client.is_named,
+                };
+                let (index, response) = self.network.send(&self.world, machine, message);
                 client.last_message = index;
-                let is_named = client.is_named;
-                self.network.send(machine, SendRequest { index, due_ms, is_named, sent_at: now })
+                (response, CLIENT_TIMEOUT)
             }
-            Task::Change(change) => self.network.change(machine, change.clone()),
+            Task::Change(change) => {
+                (self.network.change(machine, change.clone()), self.event.limits().client)
+            }
         };
-        client.attempt = Some((response, machine, now + CLIENT_TIMEOUT));
+        client.attempt = Some((response, machine, now + timeout));
     }
 
     fn complete(&mut self, client: &mut Client) {
@@ -453,9 +481,10 @@ impl Run {
         client.since = self.world.now() + TICK * self.rng.random_range(0..6);
         client.task = match &client.task {
             Task::Send => {
-                self.world.shared.ledger.lock().confirm_send(client.last_message);
+                let mut ledger = self.world.shared.ledger.lock();
+                ledger.confirm_send(client.last_message);
                 let below = if client.is_named { client.last_message } else { usize::MAX };
-                Task::Change(Change::new(&client.key, below))
+                Task::Change(Change::new(&mut ledger, client.key.clone(), below))
             }
             Task::Change(change) => {
                 change.confirm(&mut self.world.shared.ledger.lock());
@@ -468,6 +497,21 @@ impl Run {
         };
     }
 
+    /// In a healthy group, the selection's cancel is confirmed, at the latest after a new preview.
+    fn finish_selection(&mut self) {
+        let Some(selector) = &mut self.selector else { return };
+        selector.end();
+        let deadline = self.world.now() + 10 * LEASE;
+        while self.selector.as_ref().is_some_and(|it| !it.is_finished()) && !self.world.has_failed()
+        {
+            self.run_for(TICK);
+            if self.world.now() >= deadline {
+                let cause = "no cancel of the selection is confirmed".to_owned();
+                self.world.shared.ledger.lock().report(Violation::Stuck { cause });
+            }
+        }
+    }
+
     /// The group must become healthy and deliver the rest, without an operator.
     fn finish(mut self) -> Outcome {
         let deadline = self.world.now() + 30 * LEASE;
@@ -477,6 +521,7 @@ impl Run {
                 return self.world.outcome();
             }
         }
+        self.finish_selection();
         self.world.settle();
         self.world.run_for(10 * TICK);
         self.world.empty_stores();

@@ -37,12 +37,17 @@ pub(super) enum Violation {
     RunsTwice {
         message: usize,
     },
-    /// A change has reached a message that was sent after it was confirmed.
+    /// A change has reached a message that was sent after it was confirmed, or after its preview.
     ChangedLaterMessage {
         message: usize,
     },
     /// A request has taken longer than the contract allows, or has failed during a planned change.
     Unavailable {
+        key: String,
+        since: std::time::Duration,
+    },
+    /// The first attempt of a change has not been confirmed during a planned change.
+    Unconfirmed {
         key: String,
         since: std::time::Duration,
     },
@@ -85,7 +90,7 @@ pub(super) struct Message {
     pub(super) period_ms: Option<i64>,
     /// The due time of each delivery of a series.
     pub(super) occurrences: Vec<EpochMs>,
-    /// A change of its key was confirmed after it was sent.
+    /// A confirmed change of its key, or of a selection, includes it.
     pub(super) is_covered: bool,
     /// Its client has not got code 0, and the contract lets it take effect after a change.
     pub(super) may_escape: bool,
@@ -113,6 +118,8 @@ pub(super) struct Message {
 #[derive(Default)]
 pub(super) struct Ledger {
     pub(super) messages: Vec<Message>,
+    /// For each change by key, the index of the first message that was sent after its confirmation.
+    pub(super) first_later: Vec<usize>,
     pub(super) outcome: Outcome,
 }
 

@@ -1,6 +1,6 @@
 //! The journal's callers in one process: sends, cancels, reschedules and deliveries.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 use super::ledger::index_of;
 use super::store::MemoryStore;
 use super::world::Shared;
-use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
 use crate::journal::service::Journal;
 use crate::journal::tests::hold;
+use crate::peers::Peers;
 use crate::store::{Completion, Found, Held, Hold, Identity, LaneKey, Outcome, Replicated};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,15 +25,15 @@ pub(super) struct Application {
     started_ms: EpochMs,
     /// When a cancel last named each key.
     pub(super) changed_at: Arc<Mutex<BTreeMap<String, Duration>>>,
-    /// Those of the last exchange.
-    pub(super) peer_scopes: Arc<Mutex<Vec<JournalScope>>>,
+    /// For the requests of a group.
+    pub(super) peers: Arc<OnceLock<Arc<Peers>>>,
 }
 
 impl Application {
     pub(super) fn new(journal: Arc<Journal>, store: MemoryStore) -> Self {
         let shared = Arc::clone(&store.disk.shared);
-        let (changed_at, peer_scopes) = Default::default();
-        Self { journal, store, started_ms: shared.wall_ms(), shared, changed_at, peer_scopes }
+        let (changed_at, peers) = Default::default();
+        Self { journal, store, started_ms: shared.wall_ms(), shared, changed_at, peers }
     }
 
     /// Returns the message's index in the ledger.

@@ -48,6 +48,12 @@ pub(super) enum Defect {
     NoFreezeDeadline,
     /// A proxy that returns ignores the recorded changes.
     NoReplay,
+    /// The coordinator does not repeat a request across a handover.
+    NoHandoverRetry,
+    /// The coordinator confirms a change whichever owners have responded.
+    NoOwnerCheck,
+    /// A selection's token is valid whenever the queues have the owners of its preview.
+    TokenOfOwners,
 }
 
 /// What the processes share with the simulation.

@@ -38,7 +38,8 @@ impl Operator {
         let mut ledger = world.shared.ledger.lock();
         // Even an unconfirmed cancel may be recorded, and take effect in a replay.
         ledger.begin_cancel(index);
-        let change = Change::new(&ledger.messages[index].key, usize::MAX);
+        let key = ledger.messages[index].key.clone();
+        let change = Change::new(&mut ledger, key, usize::MAX);
         self.attempts.push((change.clone(), network.change(machine, change)));
     }
 }

@@ -1,30 +1,31 @@
-//! How a proxy handles a send and a change by key. The steps are those of the session and the timer
-//! service; the journal and the choice of the owners are the real ones.
+//! How a proxy handles a send and a change by key. Its own part imitates the session and the timer
+//! service. The coordinator, the fan-out, the choice of the owners and the journal are the real ones.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::CLIENT_TIMEOUT;
 use super::network::Sockets;
-use crate::api::journal::JournalScope;
+use super::peer_link::PeerRequest;
+use crate::api::Merged;
+use crate::api::changes::{self, Changed, Results};
+use crate::api::client::Request;
+use crate::api::messages::MatchedBy;
+use crate::api::problem::Problem;
 use crate::clock::EpochMs;
+use crate::coordinator::{self, Coordinator, CopyChange, Kind};
 use crate::journal::host::JournalStore;
 use crate::journal::queue::state::Mode;
 use crate::journal::tests::hold;
 use crate::journal::tests::simulation::ledger::{Ledger, Violation, index_of};
 use crate::journal::tests::simulation::workload::Application;
 use crate::journal::tests::simulation::world::{Defect, Shared, TICK};
-use crate::peers::{Extent, Member, Missing, Owners};
-use crate::store::{Hold, KeyChange, KeyRequest, LaneKey, LookupHashes, Outcome, Replicator};
-
-const STEP_TIMEOUT: Duration = Duration::from_millis(200);
-const PEER_TIMEOUT: Duration = Duration::from_millis(400);
+use crate::peers::{Extent, FanOut};
+use crate::store::{Held, Hold, KeyChange, KeyRequest, LaneKey, LookupHashes, Outcome, Replicator};
 
 pub(super) struct SendRequest {
     pub(super) index: usize,
@@ -34,32 +35,69 @@ pub(super) struct SendRequest {
 }
 
 /// A cancel by key, or the withdrawal of a name's earlier messages. Clones are its attempts.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Change {
     key: String,
     /// It leaves the messages from this index on.
     below: usize,
-    /// The index of the first message that was sent after it was confirmed.
-    first_later: Arc<AtomicUsize>,
+    /// Its index in [`Ledger::first_later`].
+    number: usize,
 }
 
 impl Change {
-    pub(super) fn new(key: &str, below: usize) -> Self {
-        Self { key: key.to_owned(), below, first_later: Arc::new(usize::MAX.into()) }
+    pub(super) fn new(ledger: &mut Ledger, key: String, below: usize) -> Self {
+        ledger.first_later.push(usize::MAX);
+        Self { key, below, number: ledger.first_later.len() - 1 }
     }
 
     pub(super) fn confirm(&self, ledger: &mut Ledger) {
         tracing::debug!(key = self.key, "change confirmed");
-        self.first_later.store(ledger.messages.len(), Ordering::Relaxed);
+        ledger.first_later[self.number] = ledger.messages.len();
         ledger.outcome.changes += 1;
         for message in ledger.messages.iter_mut().take(self.below).filter(|it| it.key == self.key) {
             message.is_covered = true;
         }
     }
+}
 
-    fn selects(&self, hold: &Hold) -> bool {
-        hold.keys.split(|byte| *byte == b' ').any(|key| key == self.key.as_bytes())
-            && index_of(hold) < self.below
+pub(super) fn has_key(hold: &Hold, key: &str) -> bool {
+    hold.keys.split(|byte| *byte == b' ').any(|it| it == key.as_bytes())
+}
+
+/// A proxy's part of a change. It names no messages, because the store keeps no history.
+pub(super) fn part(by: MatchedBy, is_decided: bool) -> Changed {
+    let undecided = || Results::without_id(changes::Outcome::Undecided, None);
+    Changed::new(by, if is_decided { Results::default() } else { undecided() })
+}
+
+struct ChangeByKey<'a> {
+    proxy: &'a Proxy,
+    change: &'a Change,
+}
+
+impl Kind for ChangeByKey<'_> {
+    type Part = Changed;
+
+    const EXPECTS_MATCH: bool = false;
+
+    async fn run_here(&self) -> Result<Changed, Problem> {
+        Ok(part(MatchedBy::Key, self.proxy.execute(self.change).await))
+    }
+
+    fn request(&self, _: &str) -> Request {
+        PeerRequest::Change(self.change.clone()).encode()
+    }
+
+    fn copies(&self) -> Option<CopyChange<'_>> {
+        None
+    }
+
+    async fn ask_owners(&self, peers: &mut FanOut) -> Result<Merged<Changed>, Problem> {
+        let mut merged = coordinator::ask(peers, self).await.merge()?;
+        if self.proxy.shared().defect == Some(Defect::NoOwnerCheck) {
+            merged.unanswered.clear();
+        }
+        Ok(merged)
     }
 }
 
@@ -69,12 +107,8 @@ pub(super) struct Proxy {
     pub(super) sockets: Sockets,
 }
 
-fn address_of(machine: usize) -> String {
-    format!("10.0.0.{machine}:9878")
-}
-
 impl Proxy {
-    fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &Shared {
         &self.app.store.disk.shared
     }
 
@@ -116,49 +150,22 @@ impl Proxy {
 
     /// Returns whether the change is confirmed.
     pub(super) async fn coordinate(self, change: Change) -> bool {
-        let own = self.app.store.disk.machine;
-        let names = self.shared().names.iter().enumerate().filter(|(machine, _)| *machine != own);
-        let member = |(machine, name): (usize, &&str)| {
-            let address = address_of(machine);
-            let journal = Some((*name).to_owned());
-            (
-                format!("store-{machine}"),
-                Member { address: address.parse().unwrap(), name: address, journal },
-            )
-        };
-        let members: BTreeMap<_, _> = names.clone().map(member).collect();
-        let mut known = self.app.peer_scopes.lock().clone();
-        known.push(self.app.journal.scope(Extent::Names).scope);
-        let owners = Owners { scopes: &known, members: &members, is_in_group: true };
-        let ask = |machine: usize| {
-            let change = change.clone();
-            let is_asked =
-                !owners.is_replaced(&Missing::Peer(address_of(machine).parse().unwrap()));
-            let call = || self.sockets.call((Some(own), machine), |peer| peer.execute(change));
-            let response = is_asked.then(call);
-            async move { timeout(PEER_TIMEOUT, response?).await.ok()?.ok() }
-        };
-        let machines: Vec<_> = names.map(|(machine, _)| machine).collect();
-        let remote = join_all(machines.iter().copied().map(ask).collect::<Vec<_>>());
-        let (local, remote) = tokio::join!(biased; self.clone().execute(change.clone()), remote);
-        let silent = machines.iter().zip(&remote).filter(|(_, response)| response.is_none());
-        let silent: BTreeSet<_> = silent
-            .map(|(machine, _)| Missing::Peer(address_of(*machine).parse().unwrap()))
-            .collect();
-        let (scopes, decided): (Vec<_>, Vec<bool>) =
-            remote.into_iter().flatten().chain([local]).unzip();
-        *self.app.peer_scopes.lock() = scopes[..scopes.len() - 1].to_vec();
-        self.app.journal.context.parts.peers.set_last_scopes(self.app.peer_scopes.lock().clone());
-        let missing =
-            Owners { scopes: &scopes, members: &members, is_in_group: true }.missing(silent);
-        tracing::debug!(key = change.key, ?missing, ?decided, "exchange");
-        missing.is_empty() && !decided.contains(&false)
+        let mut peers = self.fan_out(Extent::Names);
+        let kind = ChangeByKey { proxy: &self, change: &change };
+        let verdict = Coordinator::new(&mut peers).change(&kind).await;
+        let scopes = self.peers().table().last_scopes.clone();
+        self.app.journal.context.parts.peers.set_last_scopes(scopes);
+        tracing::debug!(key = change.key, response = ?verdict.as_ref().map(|it| &it.merged));
+        verdict.is_ok_and(|it| it.is_confirmed)
     }
 
-    /// Returns what the response covers, and whether it is decided.
-    async fn execute(self, change: Change) -> (JournalScope, bool) {
+    pub(super) async fn change_for_peer(&self, change: &Change) -> Result<Changed, Problem> {
+        coordinator::own_part(&ChangeByKey { proxy: self, change }).await
+    }
+
+    /// Returns whether this proxy's part is decided.
+    async fn execute(&self, change: &Change) -> bool {
         let Application { journal, store, .. } = &self.app;
-        let snapshot = journal.scope(Extent::Names);
         let now = self.shared().state.lock().now;
         if change.below == usize::MAX {
             self.app.changed_at.lock().insert(change.key.clone(), now);
@@ -171,39 +178,48 @@ impl Proxy {
         if let Some(find) = journal.queues.find_unreachable(&names)
             && !find.await.is_empty()
         {
-            return (snapshot.finish(), false);
+            return false;
         }
         let request = KeyRequest::new(Some(&hold(0).lane.topic), change.key.as_bytes(), None);
         let record =
             || journal.queues.record_changes(&|| vec![KeyChange { request, new_due_ms: None }]);
         let recorded = (self.shared().defect != Some(Defect::NoRecord)).then(record).flatten();
-        let is_withdrawn = self.withdraw(&change).await;
+        let selects =
+            |it: &Held| has_key(&it.hold, &change.key) && index_of(&it.hold) < change.below;
+        let first_later = self.shared().ledger.lock().first_later[change.number];
+        let is_withdrawn = self.withdraw(selects, first_later).await;
         if let Some(recorded) = recorded {
             recorded.await;
         }
-        (snapshot.finish(), is_withdrawn)
+        is_withdrawn
     }
 
-    /// Returns whether every match has completed in time.
-    async fn withdraw(&self, change: &Change) -> bool {
+    /// Returns whether every match has completed in time. No message from the index `first_later`
+    /// on may match.
+    pub(super) async fn withdraw(
+        &self,
+        matches: impl Fn(&Held) -> bool + Send + Sync,
+        first_later: usize,
+    ) -> bool {
         let queues = &self.app.journal.queues;
-        let selects =
-            |hold: &Hold| change.selects(hold) && !queues.is_superseded(&hold.lane.broker);
+        let selects = |held: &Held| matches(held) && !queues.is_superseded(&held.hold.lane.broker);
         let mut open = BTreeSet::new();
         {
             let directory = self.app.store.disk.directory.lock();
             let unconfirmed = directory.unconfirmed.values().map(|(held, _)| held);
             let all = directory.messages.values().map(|it| &it.held).chain(unconfirmed);
-            open.extend(all.filter(|held| selects(&held.hold)).map(|held| held.id));
+            open.extend(all.filter(|held| selects(held)).map(|held| held.id));
         }
-        for found in self.app.store.waiting(selects) {
+        let mut waiting = self.app.store.waiting(|_| true);
+        waiting.retain(|found| selects(&found.held));
+        for found in waiting {
             let message = index_of(&found.held.hold);
-            if message >= change.first_later.load(Ordering::Relaxed) {
+            if message >= first_later {
                 self.shared().ledger.lock().report(Violation::ChangedLaterMessage { message });
             }
             self.app.cancel(found);
         }
-        let deadline = Instant::now() + STEP_TIMEOUT;
+        let deadline = Instant::now() + self.sockets.limits().step;
         loop {
             {
                 let directory = self.app.store.disk.directory.lock();
