@@ -49,7 +49,6 @@ pub(crate) use self::recall::decision::{Decision as RecallDecision, decide as de
 pub(crate) use self::recall::{RecallRequest, ambiguous_recall};
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
-pub(crate) use self::retry_copies::CopyStage;
 pub(crate) use self::selection::search::{PreviewPin, Progress, SearchMatches};
 pub(crate) use self::selection::{Action, Confirm, RangePreview, RecordCriteria, Selection, Shift};
 pub(crate) use self::target::Target;

@@ -348,11 +348,6 @@ impl Results {
     }
 }
 
-/// A response with the results for one name or for several.
-pub(crate) trait HasResults: Merge {
-    fn results(&mut self) -> impl Iterator<Item = &mut Results>;
-}
-
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Changed {
     pub(crate) by: MatchedBy,
@@ -414,12 +409,6 @@ impl Merge for Changed {
     }
 }
 
-impl HasResults for Changed {
-    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
-        std::iter::once(&mut self.results)
-    }
-}
-
 /// The results of a bulk cancel, in the order of its lines. Users get them as lines of text.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct BulkResults(pub(crate) Vec<LineResult>);
@@ -453,12 +442,6 @@ impl Merge for BulkResults {
             own.results.extend(other.results);
             own.many |= other.many;
         }
-    }
-}
-
-impl HasResults for BulkResults {
-    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
-        self.0.iter_mut().map(|name| &mut name.results)
     }
 }
 
@@ -522,12 +505,6 @@ impl Merge for Recalled {
         self.outcome = self.outcome.max(other.outcome);
         self.selected.extend(other.selected);
         self.results.extend(other.results);
-    }
-}
-
-impl HasResults for Recalled {
-    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
-        std::iter::once(&mut self.results)
     }
 }
 

@@ -15,11 +15,10 @@ use super::owners::Owners;
 use super::responses::Responses;
 use super::scope::{Extent, ScopeSnapshot};
 use super::{Candidate, Peers};
-use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, WrongServer};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
-use crate::api::{Merge, Merged, header};
+use crate::api::{Merge, header};
 use crate::clock::since_boot;
 use crate::domain::actor::Actor;
 
@@ -247,17 +246,6 @@ impl FanOut {
             })
     }
 
-    /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
-    /// the request is repeated once if a transferred message has no result.
-    pub(crate) async fn change<T: HasResults, F: Future<Output = Result<T, Problem>>>(
-        &mut self,
-        request: &Request,
-        local: impl Fn() -> F,
-    ) -> Result<Merged<T>, Problem> {
-        let first = self.gather(request, Box::pin(local())).await;
-        self.follow_transfers(first, request, local).await
-    }
-
     /// Whether the only peer may decide on a change alone, if this proxy has no matches. A frozen
     /// peer must not, because it could execute the change long after the response.
     pub(crate) fn may_delegate(&self) -> bool {
@@ -275,34 +263,6 @@ impl FanOut {
         let request = |_: &str, peers| request(may_delegate && peers == 1);
         let remote = Box::pin(self.send_each(own_scope, &request)).await;
         self.combine(own_scope, remote)
-    }
-
-    /// The rest of [`Self::change`], after its first exchange.
-    pub(crate) async fn follow_transfers<T: HasResults, F: Future<Output = Result<T, Problem>>>(
-        &mut self,
-        first: Responses<T>,
-        request: &Request,
-        local: impl Fn() -> F,
-    ) -> Result<Merged<T>, Problem> {
-        let mut merged = first.merge()?;
-        merged.body.results().for_each(Results::match_transfers);
-        let is_missing = merged.body.results().any(|results| !results.transferred.is_empty());
-        if is_missing
-            && let Some(peers) = self.peers.clone()
-            && !merged.is_partial()
-            && let Ok(mut retry) = Box::pin(self.gather(request, local())).await.merge()
-            && !retry.is_partial()
-        {
-            let has_all_journals = self.has_all_journals();
-            for (first, second) in merged.body.results().zip(retry.body.results()) {
-                first.add_retry(std::mem::take(second));
-                first.settle_departed(|store| peers.table().members.has_left(store));
-                if has_all_journals {
-                    first.settle_taken_over();
-                }
-            }
-        }
-        Ok(merged)
     }
 
     /// Whether the owner of every journal has responded in the last exchange.

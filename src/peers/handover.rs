@@ -1,4 +1,4 @@
-//! Retries the requests that arrive while a queue is changing owners.
+//! Tracks whether a queue may be changing owners, so that the coordinator repeats a request.
 //!
 //! A planned stop or a handback leaves a queue without an owner for a fraction of a second. A crash
 //! looks the same at first, so requests wait only shortly after an owner goes missing.
@@ -6,20 +6,17 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 use super::{Extent, Missing, Peers};
-use crate::clock::since_boot;
 
 /// Leaves time for another attempt within the 3 s for which clients wait.
 pub(super) const MAX_WAIT: Duration = Duration::from_millis(1_500);
-const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The latest period during which an owner was missing.
 #[derive(Default)]
 pub(super) struct Handover(Mutex<Option<Observed>>);
 
-/// Times are on the [`since_boot`] clock.
+/// Times are on the [`crate::clock::since_boot`] clock.
 struct Observed {
     missing: Vec<Missing>,
     first: Duration,
@@ -44,29 +41,10 @@ impl Handover {
     }
 }
 
-/// The attempts of one request.
-pub(crate) struct HandoverWait<'a> {
-    handover: &'a Handover,
-    deadline: Duration,
-}
-
 impl Peers {
     /// For how long a request is repeated across a handover.
     pub(crate) fn handover_limit(&self) -> Duration {
         self.transport.handover_limit()
-    }
-
-    /// Call it before the first attempt.
-    pub(crate) fn handover_wait(&self) -> HandoverWait<'_> {
-        self.handover_wait_from(since_boot())
-    }
-
-    pub(crate) fn handover_wait_from(&self, started: Duration) -> HandoverWait<'_> {
-        HandoverWait { handover: &self.handover, deadline: started + self.handover_limit() }
-    }
-
-    pub(crate) fn handover_wait_for(&self, extent: Option<Extent>) -> HandoverWait<'_> {
-        HandoverWait { handover: self.handover_of(extent), ..self.handover_wait() }
     }
 
     pub(super) fn handover_of(&self, extent: Option<Extent>) -> &Handover {
@@ -75,18 +53,6 @@ impl Peers {
             Some(Extent::AllMessages) => &self.import_handover,
             Some(Extent::Names | Extent::Cancels) | None => &self.handover,
         }
-    }
-}
-
-impl HandoverWait<'_> {
-    /// Call it after an undecided attempt. Pauses and returns true if another one may succeed.
-    pub(crate) async fn should_repeat(&self) -> bool {
-        let now = since_boot();
-        let should_repeat = now < self.deadline && self.handover.may_be_running(now);
-        if should_repeat {
-            sleep(RETRY_INTERVAL).await;
-        }
-        should_repeat
     }
 }
 

@@ -1,7 +1,5 @@
 //! Finds and changes the local copies of a message that were left by a producer's retries.
 
-mod everywhere;
-
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -9,7 +7,6 @@ use std::sync::LazyLock;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::everywhere::CopyStage;
 use super::change::UNSTORED_TIMEOUT;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};

@@ -11,8 +11,8 @@ use super::retry_fallback::{RetryFallback, may_match_retry};
 use super::series::explain_pauses;
 use super::{AdminServices, Api, Reply};
 use crate::api::changes::{
-    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
-    Reschedule, Results, Time,
+    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, Outcome, Recall, Recalled, Reschedule,
+    Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
@@ -26,9 +26,7 @@ use crate::config::units::Millis;
 use crate::coordinator::{
     Coordinator, KeyedChange, Kind, RoundAccess, SelectorChange, Verdict, own_part,
 };
-use crate::timers::{
-    self, CopyStage, MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError,
-};
+use crate::timers::{MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError};
 
 /// A due time from a peer can be this far in the past.
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
@@ -285,63 +283,6 @@ fn or_voided(reply: Reply<Changed>, voided: Option<Voided>) -> Reply<Changed> {
         }
         (reply, _) => reply,
     }
-}
-
-/// Whether no result identifies a message. One without an id represents unconfirmed cancels.
-pub(super) fn has_no_message_id(results: &Results) -> bool {
-    results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
-}
-
-/// Applies the change to retry copies, and returns the proxies that gave no result. Does nothing
-/// for a peer's request, because that peer runs the second stage.
-pub(super) async fn extend_to_copies(
-    api: &AdminServices,
-    operation: Operation<'_>,
-    originals: Vec<&mut MessageResult>,
-    call: &mut ApiCall,
-) -> Merged<()> {
-    if call.is_forwarded() {
-        return Merged::complete(());
-    }
-    CopyStage::new(&api.timers, &mut call.peers, operation).extend(originals).await
-}
-
-/// Finalizes the response, unless the caller is a peer that merges it with others first.
-pub(super) fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
-    merged.body.results.messages.retain(|it| !it.is_more_placeholder());
-    if call.is_forwarded() {
-        return Ok(Json(merged));
-    }
-    merged.body.more.take_if(|more| !*more);
-    if merged.body.by != MatchedBy::Filter && has_no_message_id(&merged.body.results) {
-        merged.problems.extend(call.peers.unsearched());
-    }
-    let is_partial = merged.is_partial();
-    let Changed { by, results, .. } = &mut merged.body;
-    results.match_transfers();
-    if call.has_param("name") {
-        results.drop_earlier_deliveries();
-    }
-    results.drop_predecessors(*by);
-    if results.messages.is_empty() && *by != MatchedBy::Filter {
-        match results.transferred.first() {
-            Some(_) if call.peers.has_peers() => {}
-            Some(it) => {
-                let detail = timers::TimerState::Transferred(it.to.clone())
-                    .explanation()
-                    .unwrap_or_default();
-                return Err(Problem::not_found(detail));
-            }
-            None if is_partial => {
-                let missing = [merged.unanswered, merged.problems].concat().join(", ");
-                return Err(Problem::unavailable(format!("undecided: no result from {missing}")));
-            }
-            None => return Err(TimerError::NotFound.into()),
-        }
-    }
-    results.finish();
-    merged.body.complete = !is_partial && merged.body.is_decided();
-    Ok(Json(merged))
 }
 
 /// Handles a client's recall that another proxy has forwarded.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::FromRequestParts;
+use axum::http::Uri;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
 use super::actor::{actor_of, is_from_verified_peer};
@@ -169,29 +169,6 @@ impl ApiCall {
     /// What the route has declared for this request.
     pub(super) fn extent(&self) -> Extent {
         self.peers.extent().unwrap_or(Extent::AllMessages)
-    }
-
-    /// Retries a user's request while a journal handover leaves it undecided.
-    pub(super) async fn across_handover<T, F: Future<Output = Result<T, Problem>>>(
-        self,
-        api: &AdminServices,
-        is_decided: impl Fn(&T) -> bool,
-        attempt: impl Fn(Self) -> F,
-    ) -> Result<T, Problem> {
-        if !self.peers.has_peers() {
-            return attempt(self).await;
-        }
-        let wait = api.peers.handover_wait_for(self.peers.extent());
-        loop {
-            let result = attempt(self.clone()).await;
-            let is_final = match &result {
-                Ok(response) => is_decided(response),
-                Err(problem) => problem.status() != StatusCode::SERVICE_UNAVAILABLE,
-            };
-            if is_final || !wait.should_repeat().await {
-                return result;
-            }
-        }
     }
 
     /// Runs the request locally and on all peers, and merges the responses.
