@@ -157,12 +157,8 @@ impl NameService {
         let find = async {
             self.timers.check_before_lookup(targets, first, CHANGE_TIMEOUT.get()).await;
             targets[0].check()?;
-            let store = &self.timers.store;
-            Ok(store
-                .current()
-                .search_key(&query_of(of), MAX_BULK_RECORDS, CHANGE_TIMEOUT.get())
-                .await?
-                .open)
+            let (view, query) = (self.timers.store.current(), query_of(of));
+            Ok(view.search_key(&query, MAX_BULK_RECORDS, CHANGE_TIMEOUT.get()).await?.open)
         };
         let found = timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy.into()));
         found.map_err(|cause| match self.timers.store.is_key_index_starting() {

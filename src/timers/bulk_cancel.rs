@@ -119,10 +119,8 @@ impl TimerService {
         let mut records = match &names {
             Some(queries) => self.find_pending(queries).await?,
             None => {
-                self.store
-                    .current()
-                    .find_all(BulkQuery::new(*topic, keys, &ids), MAX_BULK_RECORDS, OnCorrupt::Fail)
-                    .await?
+                let query = BulkQuery::new(*topic, keys, &ids);
+                self.store.current().find_all(query, MAX_BULK_RECORDS, OnCorrupt::Fail).await?
             }
         };
         records.retain(|(_, record)| scope.has_record(record));

@@ -308,11 +308,8 @@ impl TimerService {
         let mut records =
             self.store.current().find_all(wanted, MAX_BULK_RECORDS, OnCorrupt::Fail).await?;
         records.sort_by_key(|(_, it)| (it.held.hold.due_ms, it.lsn));
-        let history = self
-            .store
-            .current()
-            .query_history(HistoryQuery::ids(ids.iter().copied()), usize::MAX)
-            .await?;
+        let query = HistoryQuery::ids(ids.iter().copied());
+        let history = self.store.current().query_history(query, usize::MAX).await?;
         let mut timers = Timer::join(records.into_iter().map(|(_, it)| it).collect(), history);
         let wanted: std::collections::HashSet<_> = ids.iter().collect();
         timers.retain(|it| wanted.contains(&it.local_id));

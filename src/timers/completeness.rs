@@ -108,11 +108,8 @@ impl TimerService {
             SearchScope::Copies(due_ms) | SearchScope::Topic(due_ms) => due_ms,
             _ => &(EpochMs::MIN..EpochMs::MAX),
         })?;
-        match self
-            .store
-            .current()
-            .has_unconfirmed_cancel(|| Target::history_query([target].into_iter()))
-        {
+        let query = || Target::history_query([target].into_iter());
+        match self.store.current().has_unconfirmed_cancel(query) {
             true => Err(Undecided::EarlierCancel),
             false => Ok(()),
         }

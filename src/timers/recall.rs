@@ -259,12 +259,8 @@ impl<'a> RecallRequest<'a> {
     /// Finds the messages with the recall's key. Skips history entries that cannot affect it.
     async fn with_unique_key(&self) -> Result<Vec<Timer>, LookupError> {
         let (topic, query) = (&self.recall.topic, query_of(self.recall));
-        let candidates = self
-            .service
-            .store
-            .current()
-            .search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get())
-            .await?;
+        let view = self.service.store.current();
+        let candidates = view.search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());
         let targets = timers.iter().filter(|it| self.is_target(it));
         let targets: Vec<_> = targets.map(|it| self.candidate(it).send).collect();

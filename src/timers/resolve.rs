@@ -300,12 +300,8 @@ impl TimerService {
 
     async fn resolve_ended(&self, ended: &mut [&mut Timer]) -> Result<(), LookupError> {
         let mut ended: HashMap<_, _> = ended.iter_mut().map(|it| (it.local_id, it)).collect();
-        for entry in self
-            .store
-            .current()
-            .query_history(HistoryQuery::ids(ended.keys().copied()), usize::MAX)
-            .await?
-        {
+        let query = HistoryQuery::ids(ended.keys().copied());
+        for entry in self.store.current().query_history(query, usize::MAX).await? {
             ended.entry(entry.ending.id).and_modify(|timer| timer.complete(entry));
         }
         let is_transferred = |it: &Timer| matches!(it.state, TimerState::Transferred(_));

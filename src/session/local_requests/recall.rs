@@ -22,12 +22,8 @@ impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
     pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, LookupError> {
         let Ok(Recall { topic, key, .. }) = target_of(request) else { return Ok(false) };
-        let found = self
-            .parts
-            .store
-            .current()
-            .lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1)
-            .await?;
+        let view = self.parts.store.current();
+        let found = view.lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1).await?;
         Ok(!found.is_empty())
     }
 
