@@ -35,35 +35,17 @@ impl AdminSubcommand {
             Self::List { selection, state, limit, after } => {
                 list(selection.into(), ListQuery { state, limit, after })
             }
-            Self::Cancel { all: true, selection, confirm, no_backup, .. } => match confirm {
-                Some(confirm) => {
-                    let no_backup = no_backup.then_some(true);
-                    let query = CancelSelectionQuery { confirm, cursor: None, no_backup };
-                    SelectionCommand::Cancel(selection.into(), query).into()
-                }
-                None => SelectionCommand::Preview(selection.into(), <_>::default()).into(),
-            },
+            Self::Cancel { all: true, selection, confirm, no_backup, .. } => {
+                cancel_all(selection, confirm, no_backup)
+            }
             Self::Cancel { id_or_key, name, selection, expect, .. }
                 if id_or_key.is_some() || name.is_some() =>
             {
                 let SelectionArgs { topic, tag, .. } = selection;
                 SelectorArgs { id_or_key, name, topic, tag }.change(delete, expect)
             }
-            Self::Cancel {
-                selection: SelectionArgs { topic, from, to, .. },
-                confirm,
-                no_backup,
-                ..
-            } => {
-                let no_backup = (no_backup && confirm.is_some()).then_some(true);
-                let query = CancelRangeQuery {
-                    topic: topic.unwrap_or_default(),
-                    from,
-                    to,
-                    confirm,
-                    no_backup,
-                };
-                command::<Changed>(delete(path::TIMERS).query(&query))
+            Self::Cancel { selection, confirm, no_backup, .. } => {
+                cancel_range(selection, confirm, no_backup)
             }
             Self::Reschedule { by: Some(by), selection, not_moved_since, confirm, .. } => {
                 SelectionCommand::shift(selection.into(), by, not_moved_since, confirm).into()
@@ -91,11 +73,7 @@ impl AdminSubcommand {
                 pause(it.topic, Some(it.name), Some(UNTIL_NEXT.into()), String::new())
             }
             Self::Run(it) => run_now(Some(it.topic), Some(it.name)),
-            Self::Rate { topic, per_second: Limit(rate) } => {
-                let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
-                let request = rate.map_or_else(|| delete(path::RATES), set);
-                command::<RateSet>(request.query(&TopicQuery { topic }))
-            }
+            Self::Rate { topic, per_second } => rate(topic, per_second),
             Self::Redirect { from, to, permanent, force } => redirect(from, to, permanent, force),
             Self::Quota { topic, messages } => quota(topic, messages),
             Self::Redrive { topic } => {
@@ -121,6 +99,32 @@ impl AdminSubcommand {
             ),
         }
     }
+}
+
+fn rate(topic: String, Limit(rate): Limit) -> AdminCommand {
+    let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
+    let request = rate.map_or_else(|| delete(path::RATES), set);
+    command::<RateSet>(request.query(&TopicQuery { topic }))
+}
+
+fn cancel_all(selection: SelectionArgs, confirm: Option<String>, no_backup: bool) -> AdminCommand {
+    let Some(confirm) = confirm else {
+        return SelectionCommand::Preview(selection.into(), <_>::default()).into();
+    };
+    let query =
+        CancelSelectionQuery { confirm, cursor: None, no_backup: no_backup.then_some(true) };
+    SelectionCommand::Cancel(selection.into(), query).into()
+}
+
+fn cancel_range(
+    selection: SelectionArgs,
+    confirm: Option<String>,
+    no_backup: bool,
+) -> AdminCommand {
+    let SelectionArgs { topic, from, to, .. } = selection;
+    let no_backup = (no_backup && confirm.is_some()).then_some(true);
+    let query = CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm, no_backup };
+    command::<Changed>(delete(path::TIMERS).query(&query))
 }
 
 /// One way to read the word that selects messages.
