@@ -1,6 +1,7 @@
 //! Removes a queue's messages from the store after another proxy has taken them over. Messages that
 //! never reached the queue stay. If that is unknown for a message, it is saved to a file first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -313,6 +314,7 @@ impl QueueRemoval {
         let context = &ctx.journal;
         let mut after = None;
         let mut busy = 0;
+        let mut unsaved = Ok(());
         let store = context.store();
         store.sync().await?;
         counts.kept = 0;
@@ -332,11 +334,20 @@ impl QueueRemoval {
                 }
                 removed.push(Found { lsn, held });
             }
-            counts.set_aside += unknown.len();
             if !knowledge.needs_bodies() {
                 unknown = context.read_bodies(unknown).await?;
             }
-            context.set_aside(&ctx.queue, unknown, SET_ASIDE_CAUSE).await?;
+            let unknown_ids: BTreeSet<_> = unknown.iter().map(|it| it.id).collect();
+            match context.set_aside(&ctx.queue, unknown, SET_ASIDE_CAUSE).await {
+                Ok(()) => counts.set_aside += unknown_ids.len(),
+                // Nothing else could be removed, so a retry need not read every page.
+                Err(err) if knowledge.needs_bodies() => return Err(err),
+                // Removing the other messages may free the space that the file needs.
+                Err(err) => {
+                    removed.retain(|it| !unknown_ids.contains(&it.held.id));
+                    unsaved = Err(err);
+                }
+            }
             let discards = removed.iter().map(|found| context.transfer_to(owner, found));
             let outcomes = try_join_all(discards).await?;
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
@@ -345,6 +356,7 @@ impl QueueRemoval {
             let Some(next) = next else { break };
             after = Some(next);
         }
+        unsaved?;
         // Such a message has just completed, or is withdrawn and may be put back.
         ensure!(busy == 0, "{busy} are being changed or are in an unresolved handoff");
         Ok(())
