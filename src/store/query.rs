@@ -275,6 +275,7 @@ impl Finder {
         if query.is_name { &self.name_progress } else { &self.key_progress }
     }
 
+    #[cfg(test)]
     pub(super) async fn find(&self, id: TimerId) -> Result<Option<Found>, LookupError> {
         Ok(self.find_with_body(id).await?.map(|(lsn, held)| Found::new(held, lsn)))
     }

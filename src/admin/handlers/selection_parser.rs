@@ -38,12 +38,12 @@ pub(super) fn parse_selection(
     })
 }
 
+/// Relative times count from `notMovedSince`, so that they select what the first preview did.
 pub(super) fn parse_subject(subject: &Subject, now_ms: EpochMs) -> Result<Selection, Problem> {
-    let mut selection = parse_selection(&subject.selection, now_ms)?;
-    if let Some(text) = &subject.not_moved_since {
-        let since_ms = parse_time(text, now_ms).map_err(Problem::in_field("notMovedSince"))?;
-        selection.criteria.not_moved_since_ms = Some(since_ms);
-    }
+    let since_ms = subject.not_moved_since.as_deref().map(|text| parse_time(text, now_ms));
+    let since_ms = since_ms.transpose().map_err(Problem::in_field("notMovedSince"))?;
+    let mut selection = parse_selection(&subject.selection, since_ms.unwrap_or(now_ms))?;
+    selection.criteria.not_moved_since_ms = since_ms;
     Ok(selection)
 }
 
@@ -124,6 +124,7 @@ mod tests {
             client: Some(([10, 0, 0, 7].into(), None)),
             contains: Some("4711".into()),
             series: SeriesFilter::Only,
+            not_moved_since_ms: None,
         };
         assert_eq!(selection, Selection { filter, criteria });
         let fixed = with_absolute_times(&given, &selection);

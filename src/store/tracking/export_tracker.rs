@@ -114,16 +114,6 @@ impl ExportTracker {
         true
     }
 
-    /// Marks the export as used, and leaves its cursor. Returns `false` if it is unknown.
-    pub(crate) fn renew(&self, id: ExportId) -> bool {
-        let exports = &mut self.state.lock().exports;
-        let Some(position) = exports.iter().position(|it| it.id == id) else { return false };
-        let mut export = exports.remove(position);
-        export.last_used = self.clock.monotonic();
-        exports.push(export);
-        true
-    }
-
     pub(crate) fn end(&self, id: ExportId) {
         self.state.lock().exports.retain(|export| export.id != id);
     }
@@ -214,19 +204,6 @@ mod tests {
         assert_eq!(tracker.replaced(id, Some(cursor), 9), Some(vec![((30, Lsn(49)), MESSAGE)]));
         assert_eq!(tracker.replaced(id, None, 9), None);
         assert!(!tracker.advance(id, (9, Lsn(5))));
-    }
-
-    #[test]
-    fn a_renewed_export_is_neither_idle_nor_the_least_recently_used() {
-        let clock = ManualClock::new(0);
-        let tracker = ExportTracker::new(Arc::new(clock.clone()));
-        let ids: Vec<_> = (0..MAX_EXPORTS).map(|_| begin(&tracker)).collect();
-        clock.advance(MAX_IDLE_TIME);
-        assert!(tracker.renew(ids[0]));
-        begin(&tracker);
-        assert!(!tracker.renew(ids[1]));
-        tracker.record_reschedule((1, Lsn(1)), Lsn(60), MESSAGE);
-        assert_eq!(tracker.replaced(ids[0], None, 9), Some(vec![((1, Lsn(1)), MESSAGE)]));
     }
 
     #[test]
