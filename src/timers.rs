@@ -106,6 +106,8 @@ pub(crate) enum TimerError {
          preview again"
     )]
     OutdatedPreview,
+    #[error("another reschedule has moved messages of this topic since the preview; preview again")]
+    OvertakenPreview,
     #[error(
         "the cancel has stopped, because it cannot write its backup: {0}. Repeat it with \
          --no-backup (noBackup=true); `export` can first save the messages on another disk"

@@ -191,6 +191,7 @@ impl Store {
     /// [`Store::delivered`] and [`Store::complete`]. With a journal, the COMPLETE record waits for it.
     pub(crate) fn complete_delivery(&self, due: Due, identity: &Identity) {
         self.delivered(identity);
+        identity.report_to(self.previews(), Some(due.lsn), Completion::Delivered);
         let Inner { replicator, queue, history, delivery_waiters, .. } = &*self.shared;
         let floor = identity.floor.as_deref();
         let floor = floor.map(|it| it.with_fate(Fate::Delivered, history.now_ms()));
@@ -241,7 +242,6 @@ impl Store {
     /// Records a delivery in the history.
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
-        identity.report_to(self.previews(), Completion::Delivered);
     }
 
     /// Resolves the lane id of a pending message.

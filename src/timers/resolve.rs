@@ -27,6 +27,8 @@ use crate::util::slowdown::RequestTimeout;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How many operations are started before yielding to other tasks.
 const OPERATIONS_PER_YIELD: usize = 500;
+/// Each has its message's body in memory until the new record is durable.
+const CONCURRENT_SHIFTS: usize = 128;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// How much longer a lookup waits before it fails.
@@ -205,7 +207,12 @@ impl TimerService {
                 }
             }
         }
-        if let Operation::Reschedule(..) | Operation::Shift(..) = operation {
+        if let Operation::Shift(..) = operation {
+            while !started.is_empty() {
+                let page = join_all(started.drain(..started.len().min(CONCURRENT_SHIFTS)));
+                Box::pin(unconstrained(page)).await;
+            }
+        } else if let Operation::Reschedule(..) = operation {
             // Unlike the other operations, these make no progress until they are polled.
             Box::pin(unconstrained(join_all(started))).await;
         } else {

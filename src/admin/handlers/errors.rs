@@ -30,6 +30,7 @@ impl From<TimerError> for Problem {
             TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,
             TimerError::AmbiguousId
             | TimerError::UnexpectedCount(_)
+            | TimerError::OvertakenPreview
             | TimerError::OutdatedPreview => StatusCode::CONFLICT,
             TimerError::Backup(_) => StatusCode::INSUFFICIENT_STORAGE,
         };

@@ -17,7 +17,7 @@ use crate::config::units::Millis;
 use crate::coordinator::Coordinator;
 use crate::peers::Extent;
 use crate::store::{LossReport, Place};
-use crate::timers::{MAX_MESSAGES, Progress, SearchMatches, Selection};
+use crate::timers::{MAX_MESSAGES, Progress, SearchMatches, Selection, TimerError};
 use crate::util::background::run_in_background;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -124,6 +124,12 @@ impl SearchRequest<'_> {
         };
         let SearchMatches { found, series_names, losses } =
             timers.search_step(selection, &mut progress, self.after, self.limit).await?;
+        // A queue may have left and come back between the steps, with new records.
+        if self.cursor.parts.contains_key(&api.peers.store)
+            && progress.pin.is_some_and(|pin| !timers.is_current(pin, api.handover_mark()))
+        {
+            return Err(TimerError::OutdatedPreview.into());
+        }
         let mut lost = LossReport::default();
         lost.extend(losses);
         Ok(SelectionFound {

@@ -87,7 +87,8 @@ impl Store {
         self.replace_record((id, position), hold, maybe_sent).await
     }
 
-    /// Reschedules a message only if its current record is at `expected`.
+    /// Reschedules a message only if its current record is at `expected`. It serves bulk
+    /// changes, which must leave the reserve of the disk alone.
     pub(crate) async fn reschedule_record(
         &self,
         (id, expected): (TimerId, Lsn),
@@ -102,6 +103,11 @@ impl Store {
         let position = (hold.due_ms, lsn);
         hold.set_due(due_ms);
         hold.set_rescheduling(rescheduling);
+        // The mark must stay, because it is what keeps a later request from moving it again.
+        self.check_rewrite(&hold)?;
+        if let Some(full) = self.shared.space.rejection() {
+            return Err(full.into());
+        }
         self.replace_record((id, position), hold, maybe_sent).await
     }
 

@@ -189,7 +189,7 @@ impl Removal {
             self.set_ended_as(EndedAs::Replaced);
             (_, record) = self.history_record(record.completion());
         }
-        self.identity.report_to(&self.queue.previews, record.completion());
+        self.identity.report_to(&self.queue.previews, due.map(|it| it.lsn), record.completion());
         self.set_fate(&record);
         let (reminder, guard) = self.reminder.take().unzip();
         let is_transient =

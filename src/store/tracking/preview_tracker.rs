@@ -20,6 +20,10 @@ use crate::util::random::new_rng;
 const MAX_PREVIEWS: usize = 64;
 /// The limit for all previews together. An id takes 15 to 30 bytes.
 const MAX_IDS: usize = 2_000_000;
+/// A request that is repeated across a handover begins a preview in each attempt. Beyond this many
+/// for one topic within [`BURST_TIME`], they displace each other instead of older previews.
+const MAX_BURST: usize = 8;
+const BURST_TIME: Duration = Duration::from_secs(2);
 const MAX_IDLE_TIME: Duration = Duration::from_hours(24);
 
 /// Random, so that no other process knows it.
@@ -38,6 +42,10 @@ struct Preview {
     reported: BTreeMap<TimerId, u64>,
     /// The highest step in `reported`.
     last_step: Option<u64>,
+    /// A confirm has begun to move its messages.
+    has_shifted: bool,
+    /// Another preview of the topic has done so first.
+    is_overtaken: bool,
     last_used: Duration,
 }
 
@@ -69,7 +77,14 @@ impl PreviewTracker {
         let id = PreviewId(new_rng().random::<u64>() >> 1);
         let mut previews = self.previews.lock();
         if previews.len() == MAX_PREVIEWS {
-            previews.remove(0);
+            let now = self.clock.monotonic();
+            let is_repeat = |it: &Preview| {
+                let is_recent = now.saturating_sub(it.last_used) < BURST_TIME;
+                it.topic == topic && it.reported.is_empty() && is_recent
+            };
+            let burst_start = MAX_PREVIEWS - MAX_BURST;
+            let is_burst = previews[burst_start..].iter().all(is_repeat);
+            previews.remove(if is_burst { burst_start } else { 0 });
         }
         let before = log_end();
         previews.push(Preview {
@@ -80,6 +95,8 @@ impl PreviewTracker {
             departed: BTreeSet::new(),
             reported: BTreeMap::new(),
             last_step: None,
+            has_shifted: false,
+            is_overtaken: false,
             last_used: self.clock.monotonic(),
         });
         (id, before)
@@ -103,6 +120,21 @@ impl PreviewTracker {
     /// Stops following the records from `end` on.
     pub(crate) fn truncate(&self, id: PreviewId, end: Place) {
         self.with(id, |preview| preview.places.end = end);
+    }
+
+    /// Call it before a confirm moves messages. Returns `false` if that of another preview of the
+    /// topic has begun since this preview, whose records it may have replaced.
+    pub(crate) fn begin_shift(&self, id: PreviewId) -> bool {
+        let mut previews = self.previews.lock();
+        let Some(own) = previews.iter_mut().find(|it| it.id == id && !it.is_overtaken) else {
+            return false;
+        };
+        own.has_shifted = true;
+        let topic = own.topic.clone();
+        for other in previews.iter_mut().filter(|it| it.topic == topic && !it.has_shifted) {
+            other.is_overtaken = true;
+        }
+        true
     }
 
     pub(crate) fn end(&self, id: PreviewId) {
@@ -232,9 +264,29 @@ mod tests {
     }
 
     #[test]
-    fn a_preview_ends_with_a_transfer_or_as_the_least_recently_used() {
+    fn a_shift_overtakes_only_the_earlier_previews_that_have_not_begun_one() {
         let tracker = tracker();
+        let [first, second] = [(); 2].map(|()| begin(&tracker));
+        assert!(tracker.begin_shift(first) && !tracker.begin_shift(second));
+        assert!(tracker.begin_shift(begin(&tracker)) && tracker.begin_shift(first));
+    }
+
+    #[test]
+    fn a_repeated_preview_displaces_no_older_one() {
+        let tracker = tracker();
+        let first = begin(&tracker);
+        for _ in 0..2 * MAX_PREVIEWS {
+            begin(&tracker);
+        }
+        assert!(tracker.renew(first));
+    }
+
+    #[test]
+    fn a_preview_ends_with_a_transfer_or_as_the_least_recently_used() {
+        let clock = ManualClock::new(0);
+        let tracker = PreviewTracker::new(Arc::new(clock.clone()));
         let ids: Vec<_> = (0..MAX_PREVIEWS).map(|_| begin(&tracker)).collect();
+        clock.advance(BURST_TIME);
         assert!(tracker.renew(ids[0]));
         begin(&tracker);
         assert!(!tracker.renew(ids[1]));

@@ -138,7 +138,9 @@ impl Confirm<'_> {
         let Matches { mut timers, losses } = matches;
         let mut seen = BTreeSet::new();
         timers.retain(|it| seen.insert(it.local_id));
-        let ids: Vec<_> = timers.iter().map(|it| (it.id, it.local_id)).collect();
+        // The others stay departed, so that a concurrent confirm reports them too.
+        let held = timers.iter().filter(|it| it.state.may_be_held());
+        let ids: Vec<_> = held.map(|it| (it.id, it.local_id)).collect();
         let filter = &self.selection.filter;
         let topic = filter.topic.as_deref().unwrap_or_default();
         let targets = [Target::due_times(topic, filter.due_ms.clone())];
@@ -178,6 +180,9 @@ impl Confirm<'_> {
         mut timers: Vec<Timer>,
         mut targets: [Target; 1],
     ) -> Result<Changed, TimerError> {
+        if !self.timers.store.previews().begin_shift(self.pin.id()) {
+            return Err(TimerError::OvertakenPreview);
+        }
         let (service, operation) = (self.timers, Operation::Shift(shift, self.actor));
         let read = service.read_content_hashes(timers.iter_mut().collect());
         with_deadline(Instant::now() + BULK_TIMEOUT.get(), read).await?;

@@ -289,7 +289,10 @@ async fn confirm<Q: Serialize>(
     saved.iter().for_each(|files| text.field("saved", files));
     add_missing(&mut text, &shown);
     if exit == Exit::Failed {
-        text.line(format!("INCOMPLETE: matching messages may remain; {}", change.remedy));
+        let names_remedy = |it: &String| it.contains("preview again") || it.contains("--no-backup");
+        let has_remedy = shown.problems.iter().any(names_remedy);
+        let remedy = if has_remedy { "see the problems above" } else { change.remedy };
+        text.line(format!("INCOMPLETE: matching messages may remain; {remedy}"));
     }
     shown.body.complete = exit != Exit::Failed;
     if !saved.is_empty() {

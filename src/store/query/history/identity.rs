@@ -33,14 +33,20 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Tells the previews that the message is about to complete.
-    pub(in crate::store) fn report_to(&self, previews: &PreviewTracker, completion: Completion) {
+    /// Tells the previews that the message is about to complete. `lsn` is that of its current record;
+    /// without it, the first record stands in.
+    pub(in crate::store) fn report_to(
+        &self,
+        previews: &PreviewTracker,
+        lsn: Option<Lsn>,
+        completion: Completion,
+    ) {
         let topic = &self.details.topic;
         if completion == Completion::Transferred {
             previews.record_transfer(topic, self.id);
         } else {
-            // The position of its first record stands in for that of its current one.
-            previews.record_departure(topic, (self.details.due_ms, Lsn(self.id.0)), self.id);
+            let place = (self.details.due_ms, lsn.unwrap_or(Lsn(self.id.0)));
+            previews.record_departure(topic, place, self.id);
         }
     }
 
