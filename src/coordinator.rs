@@ -10,11 +10,16 @@
 //! 4. **Finalize.** Each message gets one outcome, and the change gets its [`Verdict`].
 //! 5. **Repeat across a handover.** A queue that changes owners briefly has none.
 //!
-//! A peer that is asked runs only [`own_part`]. A lookup takes steps 1 and 5, with
-//! [`Coordinator::read`].
+//! A kind that is not [repeatable](Kind::is_repeatable) skips steps 2 and 5, and reports what they
+//! would have settled as undecided. A peer that is asked runs only [`own_part`]. A lookup
+//! takes steps 1 and 5, with [`Coordinator::read`].
 //!
 //! Concurrent requests can share step 1 in a round. A round of cancels ([`CancelRounds`]) serves only
-//! those that need no other step, and returns the rest to this path.
+//! those that need no other step, and returns the rest to this path. A round of names reports a
+//! missing owner in the result of each step.
+//!
+//! The kinds are in `coordinator/`, except those of names (`names/rounds.rs`) and of selections
+//! (`admin/handlers/selection_confirm.rs` and `range_cancel.rs`).
 
 mod bulk_cancel;
 mod by_id;
@@ -68,6 +73,14 @@ pub(crate) trait Kind: Sized + Sync {
         peers: &mut FanOut,
     ) -> impl Future<Output = Result<Merged<Self::Part>, Problem>> + Send {
         async move { ask(peers, self).await.merge() }
+    }
+
+    /// The exchange of step 2.
+    fn ask_again(
+        &self,
+        peers: &mut FanOut,
+    ) -> impl Future<Output = Result<Merged<Self::Part>, Problem>> + Send {
+        self.ask_owners(peers)
     }
 
     /// Drops the results that are unrelated to the request, before they are finalized.
@@ -167,8 +180,8 @@ impl<'a> Coordinator<'a> {
         let mut merged = kind.ask_owners(self.peers).await?;
         self.follow_transfers(kind, &mut merged).await;
         if let Some(copies) = kind.copies() {
-            // After a partial result, the whole attempt is repeated instead.
-            let may_wait = !merged.is_partial() && !kind.is_final(&merged.body);
+            // The copies wait for a handover on their own if the attempt cannot be repeated.
+            let may_wait = !kind.is_repeatable() && !merged.is_partial();
             let originals = merged.body.results().flat_map(|it| &mut it.messages).collect();
             let missing = copies.extend(originals, self.peers, may_wait).await;
             merged.add_missing(missing);
@@ -186,7 +199,7 @@ impl<'a> Coordinator<'a> {
         if !may_ask_again || !merged.body.has_message_in_transit() {
             return;
         }
-        let repeat = Box::pin(kind.ask_owners(self.peers)).await;
+        let repeat = Box::pin(kind.ask_again(self.peers)).await;
         let Some(repeat) = repeat.ok().filter(|it| !it.is_partial()) else { return };
         merged.body.add_repeat(repeat.body);
         // Every owner has now responded twice, so a message that none of them knows is not pending.
@@ -225,16 +238,13 @@ impl<'a> Coordinator<'a> {
     ) -> Responses<T> {
         loop {
             let all = self.peers.gather(request, local()).await;
-            let failure = all
-                .errors
-                .iter()
-                .map(|(_, it)| it)
-                .find(|it| !it.is_not_found() && !it.is_preview());
-            let is_final = match (failure, all.bodies.is_empty()) {
-                (Some(problem), true) => !is_unavailable(problem),
-                (Some(_), false) => false,
-                (None, true) => all.unanswered.is_empty() && self.peers.unsearched().is_none(),
-                (None, false) => all.unanswered.is_empty(),
+            let problems = || all.errors.iter().map(|(_, it)| it);
+            let has_found = !all.bodies.is_empty() || problems().any(Problem::is_preview);
+            let is_final = match problems().find(|it| !it.is_not_found() && !it.is_preview()) {
+                Some(failure) => all.bodies.is_empty() && !is_unavailable(failure),
+                None => {
+                    all.unanswered.is_empty() && (has_found || self.peers.unsearched().is_none())
+                }
             };
             if is_final || !self.should_repeat().await {
                 return all;

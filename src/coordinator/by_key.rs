@@ -149,6 +149,11 @@ impl Kind for KeyedChange<'_> {
         Box::pin(ask(peers, self)).await.merge()
     }
 
+    /// The limit has been checked, and some messages are changed already.
+    async fn ask_again(&self, peers: &mut FanOut) -> Result<Merged<Changed>, Problem> {
+        ask(peers, self).await.merge()
+    }
+
     fn narrow(&self, changed: &mut Changed) -> Result<(), Problem> {
         if matches!(self.query, ChangeQuery::Name(_)) {
             changed.results.drop_earlier_deliveries();

@@ -58,7 +58,7 @@ impl<'a> CopyChange<'a> {
     pub(super) fn extend(
         self,
         originals: Vec<&'a mut MessageResult>,
-        peers: &'a FanOut,
+        peers: &'a mut FanOut,
         may_wait: bool,
     ) -> BoxFuture<'a, Merged<()>> {
         Box::pin(self.extend_in_pages(originals, peers, may_wait))
@@ -67,7 +67,7 @@ impl<'a> CopyChange<'a> {
     async fn extend_in_pages(
         self,
         originals: Vec<&'a mut MessageResult>,
-        peers: &'a FanOut,
+        peers: &'a mut FanOut,
         may_wait: bool,
     ) -> Merged<()> {
         let (mut known, mut sends, mut results) = (Originals::new(), Vec::new(), Vec::new());
@@ -85,10 +85,10 @@ impl<'a> CopyChange<'a> {
             return missing;
         }
         // Copies are looked up by key, which need not wait for a journal to be loaded.
-        let mut peers = peers.clone().for_messages(Extent::Names);
+        let mut by_key = peers.clone().for_messages(Extent::Names);
         for (sends, results) in sends.chunks(MAX_MESSAGES).zip(results.chunks_mut(MAX_MESSAGES)) {
             let page = self.page(sends, results, may_wait);
-            let lines = match Coordinator::new(&mut peers).change(&page).await {
+            let lines = match Coordinator::new(&mut by_key).change(&page).await {
                 Ok(verdict) => missing.add_missing(verdict.merged).0,
                 Err(problem) => {
                     let problems = vec![format!("cannot check for copies: {problem}")];
@@ -100,6 +100,7 @@ impl<'a> CopyChange<'a> {
                 include_copies(result, &copies, &known);
             }
         }
+        peers.skip(by_key.unanswered().clone());
         missing
     }
 
