@@ -35,6 +35,9 @@ impl AdminSubcommand {
             Self::List { selection, state, limit, after } => {
                 list(selection.into(), ListQuery { state, limit, after })
             }
+            Self::Cancel { all: true, selection, confirm, no_backup, .. } => {
+                cancel_all(selection, confirm, no_backup)
+            }
             Self::Cancel { id_or_key, name, selection, expect, .. }
                 if id_or_key.is_some() || name.is_some() =>
             {
@@ -122,27 +125,6 @@ fn cancel_range(
     let no_backup = (no_backup && confirm.is_some()).then_some(true);
     let query = CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm, no_backup };
     command::<Changed>(delete(path::TIMERS).query(&query))
-}
-
-/// `cancel --all`, or without `all` a cancel by due time.
-fn cancel_selection(
-    all: bool,
-    selection: SelectionArgs,
-    confirm: Option<String>,
-    no_backup: bool,
-) -> AdminCommand {
-    let no_backup = (no_backup && confirm.is_some()).then_some(true);
-    if !all {
-        let SelectionArgs { topic, from, to, .. } = selection;
-        let topic = topic.unwrap_or_default();
-        let query = CancelRangeQuery { topic, from, to, confirm, no_backup };
-        return command::<Changed>(delete(path::TIMERS).query(&query));
-    }
-    let Some(confirm) = confirm else {
-        return SelectionCommand::Preview(selection.into(), <_>::default()).into();
-    };
-    let query = CancelSelectionQuery { confirm, cursor: None, no_backup };
-    SelectionCommand::Cancel(selection.into(), query).into()
 }
 
 /// One way to read the word that selects messages.
