@@ -200,11 +200,9 @@ fn a_restart_needs_the_retry_across_a_handover() {
 
 #[test]
 fn a_change_needs_the_check_of_the_owners() {
-    assert_group_detects(
-        (group::Event::Crash, Defect::NoOwnerCheck),
-        0,
-        is_cancelled_but_delivered,
-    );
+    for event in [group::Event::Crash, group::Event::Restart] {
+        assert_group_detects((event, Defect::NoOwnerCheck), 0, is_cancelled_but_delivered);
+    }
 }
 
 #[test]

@@ -478,7 +478,10 @@ impl Run {
 
     fn complete(&mut self, client: &mut Client) {
         client.avoided = None;
-        client.since = self.world.now() + TICK * self.rng.random_range(0..6);
+        // Clients avoid a proxy that is about to stop, so only a late change concerns its messages.
+        let is_late = self.event.is_planned() && matches!(client.task, Task::Send);
+        let max_ticks = if is_late { 50 } else { 6 };
+        client.since = self.world.now() + TICK * self.rng.random_range(0..max_ticks);
         client.task = match &client.task {
             Task::Send => {
                 let mut ledger = self.world.shared.ledger.lock();
