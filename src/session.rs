@@ -38,6 +38,7 @@ mod outbound;
 mod producer_clock;
 mod read_backlog;
 mod relay;
+pub(crate) mod request_parts;
 mod response_queue;
 mod sequencer;
 mod store_host;

@@ -38,9 +38,7 @@ use self::pending_retries::OpenCommits;
 use self::relayed_half_cache::RelayedHalfCache;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
-use super::local_requests::{
-    ClientRequest, LocalRequestParts, RESPONSE_TIMEOUT, ext_bytes, ext_number,
-};
+use super::request_parts::{LocalRequestParts, RESPONSE_TIMEOUT, ext_bytes, ext_number};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
@@ -202,15 +200,6 @@ struct Holding {
     named: NamedCommit,
 }
 
-impl ClientRequest {
-    /// Call it before the connection's next request is read, which may be a cancel. The commit is
-    /// pending from the call on, not from the first poll.
-    pub(crate) fn end_transaction(self) -> impl Future<Output = Command> {
-        let pending = self.shared.timers().commits.begin(ext_bytes(&self.command, "msgId"));
-        async move { self.shared.commits.run(&self, pending).await }
-    }
-}
-
 impl Commits {
     /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
     /// to a slave's port too, since that broker may just have been promoted.
@@ -231,9 +220,13 @@ impl Commits {
         self.parts.timers.commits.record_half_message(unique_key, &keys, send.born_ms());
     }
 
-    async fn run(self: &Arc<Self>, from: &ClientRequest, pending: PendingCommit) -> Command {
-        let request = &from.command;
-        let admission = Arc::clone(&from.admission);
+    pub(super) async fn run(
+        self: &Arc<Self>,
+        request: &Command,
+        admission: Arc<Admission>,
+        address: &str,
+        pending: PendingCommit,
+    ) -> Command {
         let key = key_of(request, &admission.broker.name);
         let Ok(_permit) = self.in_flight.try_acquire() else {
             let cause = "too many commits are in flight";
@@ -242,7 +235,7 @@ impl Commits {
         };
         let _lock = self.locks.acquire(key.clone()).await;
         let mut commit = Commit::new(request.clone(), admission, key);
-        match self.attempt(&mut commit, &from.address, RESPONSE_TIMEOUT.get()).await {
+        match self.attempt(&mut commit, address, RESPONSE_TIMEOUT.get()).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
                 // Clients send commits one-way, so only the log shows this.

@@ -23,41 +23,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::commit::Commits;
 use super::failover::Failover;
+use super::request_parts::{LocalRequestParts, RESPONSE_TIMEOUT, ext_bytes, ext_number};
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
-use crate::clock::Clock;
-use crate::config::Policy;
 use crate::config::max_pending::with_takeovers;
-use crate::config::retry_delays::RetryDelays;
 use crate::coordinator::CancelRounds;
 use crate::intercept::client_problems::ClientProblems;
-use crate::journal::Journal;
-use crate::metrics::{Metrics, why};
+use crate::metrics::why;
 use crate::names::NameService;
-use crate::peers::Peers;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
-use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::TimerService;
-use crate::upstream::broker_clock::Clocks;
-use crate::upstream::cluster::Cluster;
-use crate::upstream::identity::broker_names::BrokerNames;
-use crate::upstream::identity::cluster_binding::ClusterBinding;
-use crate::upstream::order::OrderTopics;
-use crate::upstream::pool::Pool;
-use crate::util::budget::Budget;
 use crate::util::log_limit::LogLimiter;
 use crate::util::slowdown::RequestTimeout;
 
-/// How long to wait for a broker's response. Shorter than the client's own timeout.
-pub(super) const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// A lookup counts until its response is written.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.
@@ -114,32 +100,6 @@ pub(crate) struct LocalRequests {
     /// Limits the failed messages that are being fetched, and are not in the memory budget yet.
     retry_fetches: Semaphore,
     log: LogLimiter,
-}
-
-/// Returns the current quota of a topic.
-type QuotaSource = Box<dyn Fn(&[u8]) -> Option<u64> + Send + Sync>;
-
-/// The dependencies of [`LocalRequests`].
-pub(crate) struct LocalRequestParts {
-    pub(crate) store: Store,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) clocks: Arc<Clocks>,
-    pub(crate) policy: Policy,
-    pub(crate) retry_delays: RetryDelays,
-    pub(crate) quota_of: QuotaSource,
-    pub(crate) order_topics: watch::Receiver<Arc<OrderTopics>>,
-    pub(crate) bound: watch::Receiver<ClusterBinding>,
-    pub(crate) cluster: Cluster,
-    pub(crate) pool: Pool,
-    pub(crate) journal: Option<Arc<Journal>>,
-    pub(crate) budget: Budget,
-    pub(crate) metrics: Metrics,
-    pub(crate) stopping: Stopping,
-    pub(crate) timers: Arc<TimerService>,
-    pub(crate) cancels: Arc<CancelRounds>,
-    pub(crate) names: Arc<NameService>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
 
 /// A request that is handled here, and the connection on which it arrived.
@@ -221,6 +181,15 @@ impl LocalRequests {
 // === impl ClientRequest ===
 
 impl ClientRequest {
+    /// Call it before the connection's next request is read, which may be a cancel. The commit is
+    /// pending from the call on, not from the first poll.
+    pub(crate) fn end_transaction(self) -> impl Future<Output = Command> {
+        let pending = self.shared.timers().commits.begin(ext_bytes(&self.command, "msgId"));
+        async move {
+            self.shared.commits.run(&self.command, self.admission, &self.address, pending).await
+        }
+    }
+
     /// The response to a lookup, and a permit to keep until it is written.
     pub(crate) async fn lookup(
         self,
@@ -271,17 +240,6 @@ impl ClientRequest {
             }
         }
     }
-}
-
-/// Parses an ext field as a non-negative Java `long`.
-pub(super) fn ext_number(request: &Command, key: &str) -> Option<u64> {
-    let text = std::str::from_utf8(request.header.ext.get(key)?).ok()?;
-    text.parse::<i64>().ok()?.try_into().ok()
-}
-
-/// The value of an ext field; empty if it is absent.
-pub(super) fn ext_bytes<'a>(request: &'a Command, key: &str) -> &'a [u8] {
-    request.header.ext.get(key).map_or(&[], |text| text)
 }
 
 /// Builds a response with ext fields.

@@ -19,7 +19,7 @@ use crate::remoting::command::Command;
 use crate::remoting::message_id;
 use crate::remoting::properties::name;
 use crate::remoting::send::SIGNATURE;
-use crate::session::local_requests::{ext_bytes, ext_number};
+use crate::session::request_parts::{ext_bytes, ext_number};
 use crate::upstream::client::Client;
 
 const OFFSET_FIELD: &str = "commitLogOffset";

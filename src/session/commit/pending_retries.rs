@@ -13,7 +13,7 @@ use super::saved_commit::{Progress, SavedCommit};
 use super::{Commit, TransactionKey, is_check_back};
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::remoting::command::Command;
-use crate::session::local_requests::ext_number;
+use crate::session::request_parts::ext_number;
 use crate::timers::{PendingCommit, PendingCommits};
 
 const MAX_OPEN_COMMITS: usize = 100_000;

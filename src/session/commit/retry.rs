@@ -14,7 +14,7 @@ use super::{Commit, CommitError, Commits, is_check_back};
 use crate::admission::Admission;
 use crate::domain::unfinished::Unfinished;
 use crate::remoting::route::BrokerId;
-use crate::session::local_requests::RESPONSE_TIMEOUT;
+use crate::session::request_parts::RESPONSE_TIMEOUT;
 use crate::shutdown::Stage;
 use crate::timers::PendingCommit;
 use crate::util::backoff::Backoff;
