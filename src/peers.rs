@@ -179,7 +179,7 @@ impl Peers {
     }
 
     pub(crate) async fn save_members(&self) -> std::io::Result<()> {
-        self.members_file.save(&self.table).await
+        self.members_file.save(|| self.table.get().members.clone()).await
     }
 
     pub(crate) fn is_enabled(&self) -> bool {

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::missing::Missing;
-use super::table::SharedTable;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 
@@ -139,10 +138,10 @@ impl MembersFile {
         Ok((Self { file, writer: Semaphore::new(1) }, members))
     }
 
-    /// Writes the file if anything has changed.
-    pub(super) async fn save(&self, table: &SharedTable) -> io::Result<()> {
+    /// Writes the file if anything has changed. `current` is called once it is this call's turn.
+    pub(super) async fn save(&self, current: impl FnOnce() -> Members) -> io::Result<()> {
         let _permit = self.writer.acquire().await;
-        let members = table.get().members.clone();
+        let members = current();
         if members.has_ever_had_peers() {
             self.file.save(members).await?;
         }

@@ -12,7 +12,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::selection::Shift;
+use super::shift::Shift;
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, TimerService};

@@ -3,7 +3,6 @@
 mod confirm;
 mod range;
 pub(super) mod search;
-mod shift;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -12,8 +11,7 @@ use memchr::memmem;
 
 pub(crate) use self::confirm::{Action, Confirm};
 pub(crate) use self::range::RangePreview;
-pub(crate) use self::shift::Shift;
-use self::shift::was_moved_since;
+use super::shift::was_moved_since;
 use crate::api::selection::SeriesFilter;
 use crate::clock::EpochMs;
 use crate::remoting::stored;

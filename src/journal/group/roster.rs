@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::roster_inputs::RosterInputs;
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::config::journal::parse_name;
@@ -38,22 +39,6 @@ fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochM
     let has_lease = queue.outbox.lock().is_writable();
     let last_entry_ms = queue.state().last_entry.written_ms;
     if is_first && !has_lease { last_entry_ms.unwrap_or(now_ms) } else { now_ms }
-}
-
-/// Everything that decides which queues to open, apart from the flags.
-pub(in crate::journal) struct RosterInputs {
-    masters: BTreeSet<String>,
-    overrides: Arc<Overrides>,
-    /// No queue leaves the table, so the count shows any change.
-    queue_count: usize,
-}
-
-impl PartialEq for RosterInputs {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.overrides, &other.overrides)
-            && self.queue_count == other.queue_count
-            && self.masters == other.masters
-    }
 }
 
 #[derive(Clone)]

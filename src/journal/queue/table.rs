@@ -16,7 +16,7 @@ use super::Queue;
 use super::state::{Completeness, Mode};
 use crate::journal::copies::running_loads::RunningLoads;
 use crate::journal::format::record::put_change;
-use crate::journal::group::roster::RosterInputs;
+use crate::journal::group::roster_inputs::RosterInputs;
 use crate::store::{
     CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held, HistoryQuery,
     HistoryRecord, HistorySearch, KeyChange, LaneKey, LookupHashes, MessageKey, PageCheck,

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use super::Selection;
 use super::search::{PreviewPin, Progress, Stage, search_of};
-use super::shift::Shift;
 use crate::api::changes::{Changed, MessageResult, Outcome, Results};
 use crate::api::messages::MatchedBy;
 use crate::domain::actor::Actor;
 use crate::remoting::message_id;
 use crate::store::{HistoryTest, LookupError, Loss, LossKind, Place, Search, TimerId};
 use crate::timers::resolve::{Operation, with_deadline};
+use crate::timers::shift::Shift;
 use crate::timers::target::Target;
 use crate::timers::timer::Timer;
 use crate::timers::{BULK_TIMEOUT, TimerError, TimerService};

@@ -25,7 +25,7 @@ pub(super) fn was_moved_since(hold: &Hold, since_ms: EpochMs) -> bool {
 
 impl Shift {
     /// Whether the message must stay where it is. A retry's copy may have arrived after the preview.
-    pub(in crate::timers) fn has_moved(&self, record: &Found) -> bool {
+    pub(super) fn has_moved(&self, record: &Found) -> bool {
         let hold = &record.held.hold;
         let is_as_sent = record.lsn.0 == record.held.id.0 && hold.rescheduling().is_none();
         (record.lsn >= self.before && !is_as_sent)
@@ -33,14 +33,14 @@ impl Shift {
     }
 
     /// Whether this is a series whose previewed occurrence has passed.
-    pub(in crate::timers) fn has_advanced(&self, record: &Found) -> bool {
+    pub(super) fn has_advanced(&self, record: &Found) -> bool {
         let hold = &record.held.hold;
         let since_ms = self.not_moved_since_ms.unwrap_or(self.previewed_ms);
         hold.is_series() && self.has_moved(record) && !was_moved_since(hold, since_ms)
     }
 
     /// A time in the past would count as lateness, and could make the message expire.
-    pub(in crate::timers) fn new_due_ms(&self, hold: &Hold, now_ms: EpochMs) -> EpochMs {
+    pub(super) fn new_due_ms(&self, hold: &Hold, now_ms: EpochMs) -> EpochMs {
         hold.due_ms.saturating_add(self.by_ms).max(now_ms)
     }
 }
