@@ -178,14 +178,6 @@ fn selection_routes() -> Vec<Route> {
             .query::<RescheduleSelectionQuery>()
             .returns_merged::<SelectionChanged>()
             .slow(),
-        Route::new(Patch, path::COPIES, selection_confirm::reschedule_copies)
-            .named("rescheduleCopies", "between proxies: move the copies of a selection's messages")
-            .extent(Extent::Names)
-            .query::<SelectionQuery>()
-            .query::<RescheduleSelectionQuery>()
-            .body::<ChangeCopies>()
-            .returns::<BulkResults>()
-            .slow(),
     ]
 }
 
@@ -211,6 +203,14 @@ fn peer_routes() -> Vec<Route> {
             .for_applications()
             .body::<ChangeCopies>()
             .returns::<BulkResults>(),
+        Route::new(Patch, path::COPIES, selection_confirm::reschedule_copies)
+            .named("rescheduleCopies", "between proxies: move the copies of a selection's messages")
+            .extent(Extent::Names)
+            .query::<SelectionQuery>()
+            .query::<RescheduleSelectionQuery>()
+            .body::<ChangeCopies>()
+            .returns::<BulkResults>()
+            .slow(),
         Route::new(Post, path::NAMES, names::run_steps)
             .named("runNameSteps", "between proxies: find or withdraw named messages")
             .extent(Extent::Names)

@@ -217,7 +217,7 @@ async fn a_negative_duration_lets_time_pass() {
         assert_eq!(due_minutes(&proxy).await, expected);
     }
     let (code, text) = run(&proxy, "reschedule --all --topic Orders --by 4000d").await;
-    assert!(code == 1 && text.contains("--max-delay"), "{text}");
+    assert!(code == 64 && text.contains("--max-delay"), "{text}");
     proxy.stop().await;
 }
 
