@@ -98,6 +98,18 @@ impl CurrentView<'_> {
         Ok(self.store.previews().begin(topic, &filter.due_ms, || self.store.log_end()))
     }
 
+    /// Like [`Self::begin_preview`], for a preview that lists the first `limit` matches. Loads them
+    /// first, because a preview covers only the records before its end of the log.
+    pub(crate) async fn begin_page_preview(
+        self,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<(PreviewId, Lsn), LookupError> {
+        // The list checks the page.
+        drop(self.load_page(filter, None, limit).await);
+        self.begin_preview(filter)
+    }
+
     pub(crate) fn begin_export(
         self,
         due_ms: Range<EpochMs>,

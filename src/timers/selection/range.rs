@@ -31,10 +31,10 @@ impl TimerService {
         selection: &Selection,
         handover_mark: u32,
     ) -> Result<RangePreview, TimerError> {
-        let pin = self.pin(selection, handover_mark)?;
-        let filter = &selection.filter;
-        let (mut records, losses) =
-            self.store.current().list_page(filter, None, MAX_MESSAGES + 1).await?;
+        let (view, filter) = (self.store.current(), &selection.filter);
+        let begun = view.begin_page_preview(filter, MAX_MESSAGES + 1).await?;
+        let pin = PreviewPin::new(begun, handover_mark);
+        let (mut records, losses) = view.list_page(filter, None, MAX_MESSAGES + 1).await?;
         // Ignore unindexed records: they are never delivered, and would fail every range.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
             let cause = format!("{loss}. Nothing was cancelled: give a range without that time");

@@ -37,6 +37,10 @@ pub(crate) struct PreviewPin {
 }
 
 impl PreviewPin {
+    pub(super) fn new((id, log_end): (PreviewId, Lsn), handover_mark: u32) -> Self {
+        Self { before: log_end.0, id: id.0, handover_mark, matched: 0 }
+    }
+
     pub(crate) fn log_end(&self) -> Lsn {
         Lsn(self.before)
     }
@@ -145,17 +149,9 @@ impl TimerService {
         selection: &Selection,
         handover_mark: u32,
     ) -> Result<Progress, LookupError> {
-        let pin = self.pin(selection, handover_mark)?;
+        let begun = self.store.current().begin_preview(&selection.filter)?;
+        let pin = PreviewPin::new(begun, handover_mark);
         Ok(Progress::new(pin.log_end(), Some(pin), self.store.pending()))
-    }
-
-    pub(super) fn pin(
-        &self,
-        selection: &Selection,
-        handover_mark: u32,
-    ) -> Result<PreviewPin, LookupError> {
-        let (id, before) = self.store.current().begin_preview(&selection.filter)?;
-        Ok(PreviewPin { before: before.0, id: id.0, handover_mark, matched: 0 })
     }
 
     /// Whether the preview still says which messages this proxy has: the store has followed it, and
