@@ -223,19 +223,19 @@ struct Connection {
     _task: AbortOnDropHandle<hyper::Result<()>>,
 }
 
-/// The time limit of a request.
+/// The timeout of an outgoing request, which all its steps share.
 #[derive(Clone, Copy)]
-struct Deadline {
+struct TimeLimit {
     at: Instant,
     timeout: Duration,
 }
 
-impl Deadline {
+impl TimeLimit {
     fn after(timeout: Duration) -> Self {
         Self { at: Instant::now() + timeout, timeout }
     }
 
-    async fn limit<T>(self, step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    async fn run<T>(self, step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         let timed_out = |_| anyhow!("timed out after {:?}", self.timeout);
         timeout_at(self.at, step).await.map_err(timed_out).flatten()
     }
@@ -259,23 +259,23 @@ impl AdminClient {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, ClientError> {
-        let (response, _) = self.connect_and_send(request, Deadline::after(timeout)).await?;
+        let (response, _) = self.connect_and_send(request, TimeLimit::after(timeout)).await?;
         Ok(response)
     }
 
     async fn connect_and_send(
         &self,
         request: &Request,
-        deadline: Deadline,
+        time_limit: TimeLimit,
     ) -> Result<(Response, Connection), ClientError> {
-        let mut connection = deadline.limit(self.connect()).await.map_err(ClientError::NoEffect)?;
+        let mut connection = time_limit.run(self.connect()).await.map_err(ClientError::NoEffect)?;
         if self.check.is_some() || request.headers.iter().any(|(name, _)| *name == AUTHORIZATION) {
-            let live = deadline.limit(self.identify(&mut connection)).await;
+            let live = time_limit.run(self.identify(&mut connection)).await;
             let live = live.map_err(ClientError::NoEffect)?;
             if request.target == path::LIVE {
                 return Ok((live, connection));
             }
-            let prepared = deadline.limit(self.prepare_next_request(&mut connection)).await;
+            let prepared = time_limit.run(self.prepare_next_request(&mut connection)).await;
             prepared.map_err(ClientError::NoEffect)?;
         }
         let mut is_cut_off = false;
@@ -288,7 +288,7 @@ impl AdminClient {
             is_cut_off = connection.written.is_cut_off(request.body.len());
             response
         };
-        match deadline.limit(exchange).await {
+        match time_limit.run(exchange).await {
             Ok(response) => Ok((response, connection)),
             Err(err) if is_cut_off => Err(ClientError::NoEffect(
                 err.context("the server closed the connection before it had the whole request"),

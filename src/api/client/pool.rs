@@ -12,7 +12,7 @@ use hyper::Method;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{AdminClient, ClientError, Connection, Deadline, Request, Response, read_body};
+use super::{AdminClient, ClientError, Connection, Request, Response, TimeLimit, read_body};
 
 /// Shorter than the idle timeouts of firewalls and reverse proxies.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(2);
@@ -65,9 +65,9 @@ impl ConnectionPool {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, ClientError> {
-        let deadline = Deadline::after(timeout);
+        let time_limit = TimeLimit::after(timeout);
         if let Some(mut pooled) = self.take(client) {
-            let sent = deadline.limit(pooled.send(client, request)).await;
+            let sent = time_limit.run(pooled.send(client, request)).await;
             if let Ok(Some(response)) = sent {
                 self.put_back(client.address, pooled);
                 return Ok(response);
@@ -77,7 +77,7 @@ impl ConnectionPool {
             sent.map_err(ClientError::NoResponse)?;
         }
         let opened = Instant::now();
-        let (response, connection) = client.connect_and_send(request, deadline).await?;
+        let (response, connection) = client.connect_and_send(request, time_limit).await?;
         let name = client.name.clone();
         self.put_back(client.address, Pooled { connection, name, opened, last_used: opened });
         Ok(response)
