@@ -61,7 +61,6 @@ pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::{TransactionLookup, TransactionSearch};
 pub(crate) use self::undecided::Undecided;
 use crate::acl::ProxyAccount;
-use crate::api::selection::RESUME_REMEDY;
 use crate::clock::{Clock, EpochMs, millis};
 use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -76,6 +75,10 @@ use crate::util::slowdown::RequestTimeout;
 
 const OUTDATED: &str = "the preview was incomplete or has expired, or a proxy has restarted, joined \
                         or moved messages since";
+/// For a reschedule whose token has ended. How to resume depends on the caller, so the response
+/// says that in its field `restart`.
+const RESUME_REMEDY: &str =
+    "continue with the rest, because starting over could move messages twice";
 
 /// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
@@ -114,10 +117,10 @@ pub(crate) enum TimerError {
     Undecided(#[from] Undecided),
     #[error("{}; preview again", OUTDATED)]
     OutdatedPreview,
-    #[error("{}{}", OUTDATED, RESUME_REMEDY)]
+    #[error("{}; {}", OUTDATED, RESUME_REMEDY)]
     OutdatedShift,
     #[error(
-        "another reschedule has moved messages of this topic since the preview{}",
+        "another reschedule has moved messages of this topic since the preview; {}",
         RESUME_REMEDY
     )]
     PreemptedShift,

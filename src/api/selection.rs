@@ -7,9 +7,6 @@ use super::changes::Changed;
 use super::messages::{Message, parse_cursor};
 use super::{Merge, is_default};
 
-/// Ends the error of a reschedule whose token has ended. A plain preview would move messages twice.
-pub(crate) const RESUME_REMEDY: &str = "; to move the rest, preview with resume=THIS_TOKEN";
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]

@@ -17,8 +17,8 @@ use crate::api::client::{Request, Response};
 use crate::api::messages::{ListQuery, MatchedBy, Messages};
 use crate::api::problem::{Problem, Restart};
 use crate::api::selection::{
-    CancelSelectionQuery, RESUME_REMEDY, RescheduleSelectionQuery, ScanProgress, SearchQuery,
-    SelectionChanged, SelectionFound, SelectionQuery, WithSelection,
+    CancelSelectionQuery, RescheduleSelectionQuery, ScanProgress, SearchQuery, SelectionChanged,
+    SelectionFound, SelectionQuery, WithSelection,
 };
 use crate::api::series::first_names;
 use crate::api::{Merged, path};
@@ -269,13 +269,12 @@ async fn confirm<Q: Serialize>(
         let step = match sent.await {
             Ok(step) => totals.shown.add_missing(step),
             Err(err) => {
-                let restart = err.downcast_ref::<Problem>().and_then(|it| it.restart);
-                if cursor.is_none() && restart != Some(Restart::Resume) {
+                let problem = as_problem(&err);
+                if cursor.is_none() && problem.restart != Some(Restart::Resume) {
                     return Err(err);
                 }
                 // The results of the earlier steps must still be shown.
-                totals.shown.problems.push(format!("{err:#}"));
-                totals.shown.restart = totals.shown.restart.or(restart);
+                totals.shown.add_problem("", &problem);
                 break;
             }
         };
@@ -326,23 +325,24 @@ async fn confirm<Q: Serialize>(
     Ok(exit)
 }
 
-/// Follows the remedy for a token that has ended, and removes it from the text of `problems`.
-/// Returns the preview, unless it has failed.
+/// The proxy's refusal, or the reason why there is no response.
+fn as_problem(err: &anyhow::Error) -> Problem {
+    err.downcast_ref().cloned().unwrap_or_else(|| Problem::unavailable(format!("{err:#}")))
+}
+
+/// Follows [`Restart::Resume`]. Returns the preview, or adds the reason for its failure to
+/// `problems`.
 async fn preview_rest(
     steps: &mut Steps<'_>,
     query: SearchQuery,
     problems: &mut Vec<String>,
 ) -> Option<SelectionFound> {
-    let mut rest = None;
     match steps.search(query).await {
         Ok(all) if all.is_partial() && all.body.confirm.is_none() => problems.extend(all.problems),
-        Ok(all) => rest = Some(all.body),
+        Ok(all) => return Some(all.body),
         Err(err) => problems.push(format!("{err:#}")),
     }
-    for problem in problems {
-        *problem = problem.replace(RESUME_REMEDY, "");
-    }
-    rest
+    None
 }
 
 fn add_missing<T>(text: &mut Text, all: &Merged<T>) {

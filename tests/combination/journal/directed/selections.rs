@@ -105,7 +105,8 @@ fn a_shift_that_is_resumed_after_a_handover_moves_only_the_rest_of_its_preview()
 
     let refusal = test.group.api(B, "PATCH", &first, "");
     assert_eq!(refusal.status, 409, "{refusal:?}");
-    assert!(refusal.body.contains("resume=") && !refusal.body.contains("again"), "{refusal:?}");
+    assert_eq!(refusal.json()["restart"], "resume", "{refusal:?}");
+    assert!(refusal.body.contains("the rest") && !refusal.body.contains("again"), "{refusal:?}");
     let (_, token) = first.rsplit_once('=').unwrap();
     let second = test.preview_selection(B, &format!("&by=1h&resume={token}"), 1);
     let second = second.replace(&format!("&resume={token}"), "");
