@@ -29,7 +29,7 @@ pub(crate) use self::pool::ConnectionPool;
 use self::write_tracker::{WriteProgress, WriteTracker};
 use super::journal::JournalScope;
 use super::problem::Problem;
-use super::release::{OLDEST_SUPPORTED, Release, StatsVersion};
+use super::release::{OLDEST_SUPPORTED, Release, StatsVersion, upgrade_remedy};
 use super::status::Live;
 use super::{header, path};
 use crate::net::stream::MaybeTlsStream;
@@ -138,6 +138,18 @@ impl Response {
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         serde_json::from_slice(self.bytes()?).map_err(unexpected)
+    }
+
+    /// Like [`Self::json`], for a forwarded request, which another release may not understand.
+    pub(crate) fn peer_json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        self.json().map_err(|mut problem| {
+            if problem.status() == StatusCode::BAD_REQUEST
+                && let Some(remedy) = upgrade_remedy(self.header(header::RELEASE).as_deref())
+            {
+                problem.detail = format!("{problem}; {remedy}");
+            }
+            problem
+        })
     }
 }
 
@@ -389,6 +401,26 @@ async fn read_body(response: hyper::Response<Incoming>, limit: usize) -> anyhow:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::release::CURRENT;
+
+    #[test]
+    fn a_rejection_by_a_peer_of_another_release_says_which_proxy_to_upgrade() {
+        let detail = |status, release: Option<&str>| {
+            let mut response = hyper::Response::builder().status(status);
+            if let Some(release) = release {
+                response = response.header(header::RELEASE, release);
+            }
+            let body = serde_json::to_vec(&Problem::new(status, "rejected")).unwrap();
+            Response(response.body(body.into()).unwrap()).peer_json::<()>().unwrap_err().detail
+        };
+        let invalid = StatusCode::BAD_REQUEST;
+        for older in [None, Some("0.5.9")] {
+            assert!(detail(invalid, older).ends_with("upgrade that proxy"), "{older:?}");
+        }
+        assert!(detail(invalid, Some("99.0.0")).ends_with("upgrade the other proxies"));
+        assert_eq!(detail(invalid, Some(CURRENT)), "rejected");
+        assert_eq!(detail(StatusCode::NOT_FOUND, None), "rejected");
+    }
 
     #[test]
     fn query_values_are_encoded() {

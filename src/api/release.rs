@@ -34,6 +34,18 @@ impl fmt::Display for Release {
     }
 }
 
+/// What to do if a peer has rejected a request as invalid. `version` is its release header, and a
+/// peer without one is older. `None` if it runs this release.
+pub(super) fn upgrade_remedy(version: Option<&str>) -> Option<&'static str> {
+    if version == Some(CURRENT) {
+        None
+    } else if version.and_then(Release::parse) > Release::parse(CURRENT) {
+        Some("if its newer release is the cause, upgrade the other proxies")
+    } else {
+        Some("if its older release is the cause, upgrade that proxy")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

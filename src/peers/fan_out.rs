@@ -146,7 +146,7 @@ impl FanOut {
         all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
         for (address, response) in remote {
-            all.push(address.to_string(), response.json());
+            all.push(address.to_string(), response.peer_json());
         }
         all.errors.extend(self.outdated_peers());
         all

@@ -215,7 +215,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     let mut all = Vec::new();
     let mut errors = BTreeMap::new();
     for (peer, response) in responses {
-        match response.json() {
+        match response.peer_json() {
             Ok(body) => all.push(body),
             Err(problem) => drop(errors.insert(Missing::Peer(peer), problem.to_string())),
         }

@@ -57,7 +57,9 @@ fn a_change_that_a_peer_cannot_make_changes_nothing() {
                 pair.cli(A, &Vec::from_iter(line.split(' ')))
             };
             let preview = run(option).text();
-            assert!(preview.contains("unknown field"), "{command}: {preview}");
+            for text in ["unknown field", "upgrade that proxy"] {
+                assert!(preview.contains(text), "{command}: {preview}");
+            }
             assert!(!preview.contains("--confirm"), "{command}: {preview}");
             if command.starts_with("cancel") {
                 let plain: Value = serde_json::from_str(&run("--json").stdout).unwrap();
