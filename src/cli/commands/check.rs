@@ -33,10 +33,14 @@ use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::util::permissions::check_secret_files;
+use crate::util::slowdown::RequestTimeout;
 use crate::util::text::plural;
 
 /// The number of connections per peer address, to detect a load balancer.
 const PEER_SAMPLES: usize = 12;
+/// How long a name server or broker may take to respond. A busy broker can need seconds for its
+/// statistics, and no client is waiting, so this is longer than a client's timeout.
+const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(10);
 
 /// Prints one line per check.
 #[derive(Default)]
@@ -108,7 +112,7 @@ async fn connect(address: &str, options: &ConnectOptions) -> Result<Client, Upst
 /// Sends a request without a body. It is signed if the connection has an account.
 async fn ask(client: &Client, code: i32, ext: &[(&str, &str)]) -> Result<Command, UpstreamError> {
     let request = Command::request(code, ext, bytes::Bytes::new());
-    client.request(client.sign(request, Some(Grant::for_operator())), REQUEST_TIMEOUT).await
+    client.request(client.sign(request, Some(Grant::for_operator())), RESPONSE_TIMEOUT.get()).await
 }
 
 /// Runs all checks. The exit code is 1 if any of them fails.

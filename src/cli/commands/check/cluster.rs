@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 
-use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
+use super::{CheckReport, Checker, RESPONSE_TIMEOUT, ask, connect, retries};
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
 use crate::config::adoption::Mode;
@@ -137,11 +137,13 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
     let result = async {
         let client = connect(address, unsigned).await?;
         let response = ask(&client, GET_BROKER_RUNTIME_INFO, &[]).await?;
+        // Before the next request, whose duration would count as a difference between the clocks.
+        let clock = check_clock(&subject, &response.body, SystemClock::new().wall_ms());
         let request = broker_config::unsigned_request(GET_BROKER_CONFIG);
-        let config = BrokerConfig::from_response(&client.request(request, REQUEST_TIMEOUT).await?);
-        anyhow::Ok((response, config.unwrap_or_default()))
+        let response = client.request(request, RESPONSE_TIMEOUT.get()).await?;
+        anyhow::Ok((clock, BrokerConfig::from_response(&response).unwrap_or_default()))
     };
-    let (response, config) = match result.await {
+    let (clock, config) = match result.await {
         Ok(responses) => responses,
         Err(err) => return report.fail(&subject, describe_failure(&err, unsigned)),
     };
@@ -161,12 +163,12 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
         );
     }
     retries::check_acl(checker, name, &config);
-    report.add(&[check_clock(&subject, &response.body, SystemClock::new().wall_ms())]);
+    report.add(&[clock]);
 }
 
 async fn check_settings(checker: &Checker<'_>, name: &str, client: &Client) {
     let Checker { report, settings, .. } = checker;
-    let Ok(config) = client.broker_config(REQUEST_TIMEOUT).await else { return };
+    let Ok(config) = client.broker_config(RESPONSE_TIMEOUT.get()).await else { return };
     let subject = format!("settings of broker {name}");
     let warnings = config.warnings(settings.own_levels());
     for warning in &warnings {
