@@ -26,7 +26,7 @@ use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Kind, Message, Property, Send, Setup};
+use crate::scenario::{HOUR, Kind, Message, Property, Send, Setup};
 use crate::wire::Record;
 use crate::wire::response::{NO_SLAVE, OK};
 
@@ -139,7 +139,7 @@ impl Console {
         self.api("GET", &format!("timers?key={key}"), "").json()["messages"][0].take()
     }
 
-    /// Sends one message per key to `broker-a`, each due a millisecond after the previous one.
+    /// Sends one message per key to `broker-a`, each due after the previous one.
     fn hold(&self, proxy: usize, topic: &str, keys: &[impl AsRef<str>], delay_ms: i64) {
         self.hold_with(proxy, topic, keys, delay_ms, &[]);
     }
@@ -157,8 +157,13 @@ impl Console {
         let address = poll_until(TIMEOUT, || "a route".into(), address);
         let mut client = Client::connect(&address, Transactions::default()).unwrap();
         let (send, now) = (Send::new(Kind::Single, &[]), now_ms());
+        // A near due time could pass before the message arrives, which is then not held.
+        let property = match delay_ms {
+            0..HOUR => Property::DelayMs,
+            _ => Property::StartDeliverTime,
+        };
         for (index, key) in keys.iter().map(AsRef::as_ref).enumerate() {
-            let message = Message::Delayed(Property::StartDeliverTime, delay_ms + index as i64);
+            let message = Message::Delayed(property, delay_ms + index as i64);
             let body = format!("the body of {key}").into();
             let mut sent = Record { body, ..record("shop", topic, &send, 0, message, now) };
             sent.set("KEYS", key);

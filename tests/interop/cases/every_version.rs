@@ -59,6 +59,12 @@ fn check_java_client(harness: &Harness, proxy: &ProxyProcess, client: Client) ->
     let transactions = Producer::start_with(&java, &proxy.namesrv, &transactions);
     let timed = |body| Send::new(&topic, body).property("TIMER_DELAY_MS", DELAY_MS);
 
+    // The pause lets the recall come first on a slow machine too. Without the recall, this message
+    // would be due before the other timed ones, and so be counted.
+    proxy.pause(&topic);
+    let recalled = recall(&producer, &topic, &producer.must_send(&timed("recalled")));
+    proxy.resume(&topic);
+
     let mut expected = vec![
         (
             "level",
@@ -72,14 +78,10 @@ fn check_java_client(harness: &Harness, proxy: &ProxyProcess, client: Client) ->
     expected.extend([("in a batch", batch.clone(), DELAY_MS), ("beside it", batch, 0)]);
     let half = timed("transaction").with("mode", "transaction");
     expected.push(("transaction", transactions.must_send(&half), DELAY_MS));
-    let recalled = recall(&producer, &topic, &producer.must_send(&timed("recalled")));
-    if !recalled {
-        expected.push(("recalled", producer.must_send(&timed("again")), DELAY_MS));
-    }
 
     let count = expected.len() + usize::from(!recalled);
     let messages = direct_consumer.messages(count, Duration::from_millis(3_000) + RECEIVE_TIMEOUT);
-    for (body, sent, delay_ms) in &expected[..5] {
+    for (body, sent, delay_ms) in &expected {
         DueWindow::after(sent, *delay_ms).check(find(&messages, body));
     }
     assert_eq!(
