@@ -81,6 +81,15 @@ impl Operation {
     }
 }
 
+/// Whether a confirmed cancel has withdrawn one of these messages before it was due.
+pub(super) fn has_timely_cancel(operations: &[Operation]) -> bool {
+    operations.iter().filter(|it| it.is_cancel()).any(|cancel| {
+        let name = cancel.message.get("SCHEDULE_NAME");
+        let mut same_name = operations.iter().filter(|it| it.message.get("SCHEDULE_NAME") == name);
+        same_name.any(|earlier| earlier.precedes(cancel) && cancel.withdraws_in_time(earlier))
+    })
+}
+
 /// `expired` is the text of all files of expired messages. A message that is in flight reaches its
 /// broker within `transit_ms`.
 pub(in crate::journal) fn audit(

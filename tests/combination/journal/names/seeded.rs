@@ -1,8 +1,11 @@
 //! Concurrent senders share names and retry, while proxies are killed.
+//!
+//! A run begins with a warm-up without outages, which lasts until each sender has cancelled a
+//! message in time. On a slow machine, the outages may leave no room for that.
 
 use std::fmt::Debug;
 use std::fs;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
-use super::audit::{Operation, audit};
+use super::audit::{Operation, audit, has_timely_cancel};
 use super::sender::{CLOSED, NamedSender, TIMED_OUT, named, with_expiry};
 use super::{Test, expired_files};
 use crate::backend::Backend;
@@ -131,6 +134,8 @@ struct Workload {
     sender: NamedSender,
     rng: StdRng,
     proxies: usize,
+    /// During the warm-up, the names stay the same and the delays are longer.
+    is_warming_up: bool,
     operations: Vec<Operation>,
     report: Report,
 }
@@ -138,8 +143,12 @@ struct Workload {
 impl Workload {
     fn message(&mut self, modes: &[&str]) -> Record {
         let rng = &mut self.rng;
-        let name = format!("{}-{}", now_ms() / NAME_LIFETIME_MS, rng.random_range(0..NAMES_IN_USE));
-        let delay_ms = if rng.random_ratio(1, 8) { 0 } else { rng.random_range(1..3_000) };
+        let (generation, delays_ms) = match self.is_warming_up {
+            true => (0, 3_000..8_000),
+            false => (now_ms() / NAME_LIFETIME_MS, 1..3_000),
+        };
+        let name = format!("{generation}-{}", rng.random_range(0..NAMES_IN_USE));
+        let delay_ms = if rng.random_ratio(1, 8) { 0 } else { rng.random_range(delays_ms) };
         let message = named(&name, modes[rng.random_range(0..modes.len())], delay_ms);
         match [1, 300, HOUR].get(rng.random_range(0..8)) {
             Some(lateness_ms) => with_expiry(message, *lateness_ms),
@@ -292,6 +301,7 @@ fn start(deployment: Deployment) -> Test {
 fn run(scenario: &Scenario) -> Report {
     let mut test = start(scenario.deployment);
     let is_over = &AtomicBool::new(false);
+    let warming_up = &AtomicU64::new(SENDERS);
     let mut report = Report::default();
     let mut operations = Vec::new();
     let mut expired = String::new();
@@ -301,6 +311,7 @@ fn run(scenario: &Scenario) -> Report {
                 sender: NamedSender::new(&test.group),
                 rng: StdRng::seed_from_u64(scenario.seed.wrapping_mul(100).wrapping_add(number)),
                 proxies: scenario.proxies,
+                is_warming_up: true,
                 operations: Vec::new(),
                 report: Report::default(),
             };
@@ -308,6 +319,10 @@ fn run(scenario: &Scenario) -> Report {
             scope.spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     workload.step();
+                    if workload.is_warming_up && has_timely_cancel(&workload.operations) {
+                        workload.is_warming_up = false;
+                        warming_up.fetch_sub(1, Ordering::Relaxed);
+                    }
                     sleep(Duration::from_millis(50));
                 }
                 workload
@@ -315,6 +330,8 @@ fn run(scenario: &Scenario) -> Report {
         };
         let threads: Vec<_> = (0..SENDERS).map(start).collect();
         let stop = StopOnDrop(is_over);
+        let is_warm = || (warming_up.load(Ordering::Relaxed) == 0).then_some(());
+        poll_until(TIMEOUT, || "a timely cancel by each sender".into(), is_warm);
         for step in &scenario.steps {
             sleep(Duration::from_millis(step.after_ms));
             report.trace.push((now_ms(), format!("{step:?}")));
