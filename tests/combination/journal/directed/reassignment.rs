@@ -221,7 +221,7 @@ fn a_removed_broker_does_not_block_a_later_takeover() {
 #[test]
 fn a_removed_broker_does_not_block_the_reschedule_of_its_former_messages() {
     for history in ["--history=0s", "--history=1h"] {
-        let mut test = Test::timed();
+        let mut test = Test::new(Setup::default());
         test.group.flags(A).push(history.into());
         let other = test.start_with_two_brokers();
         test.producer.broker = Some("broker-b".into());

@@ -169,7 +169,7 @@ fn an_empty_directory_recovers_the_queue_of_a_name_that_was_given_up() {
 
 #[test]
 fn another_store_grants_no_lease_until_the_redirect_is_forced() {
-    let mut test = Test::timed_single();
+    let mut test = Test::single();
     let message = test.hold();
     let pause = format!("pauses?topic={TOPIC}");
     assert_eq!(test.group.api(A, "PUT", &pause, r#"{"for": "1h"}"#).status, 200);
@@ -192,7 +192,7 @@ fn another_store_grants_no_lease_until_the_redirect_is_forced() {
 
 #[test]
 fn an_import_for_another_broker_name_is_journaled_on_the_target() {
-    let mut source = Test::timed_single();
+    let mut source = Test::single();
     source.hold();
     let export = source.group.api(A, "GET", "export", "").body;
     let mut test = Test::timed();
@@ -254,7 +254,7 @@ fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
 
 #[test]
 fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
-    let mut test = Test::timed_single();
+    let mut test = Test::single();
     let index = test.producer.send(A, Kind::Half, HOUR);
     test.broker.exhaust_check_backs();
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
@@ -265,13 +265,14 @@ fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
     test.rename("broker-c");
     test.broker.heal();
     poll_until(TIMEOUT, || status(&test), || (!is_open(&test)).then_some(()));
+    test.group.settle();
     test.await_messages(A, "broker-a", 1);
     assert_eq!(test.producer.cancel(A, By::UniqueKey, index), "never");
 }
 
 #[test]
 fn a_redirect_to_a_clone_grants_no_lease() {
-    let mut test = Test::timed_single();
+    let mut test = Test::single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
     let restore_clone = test.broker.snapshot(JOURNAL_A);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
