@@ -8,7 +8,8 @@
 //! 2. **Follow transfers.** Both owners can miss a message in transit, so they are asked again.
 //! 3. **Extend to copies.** A retried send can leave a copy with another id, at any proxy.
 //! 4. **Finalize.** Each message gets one outcome, and the change gets its [`Verdict`].
-//! 5. **Repeat across a handover.** A queue that changes owners briefly has none.
+//! 5. **Repeat across a handover.** A queue that changes owners briefly has none. The repeats end in
+//!    time for the request's [`Deadline`].
 //!
 //! A kind that is not [repeatable](Kind::is_repeatable) skips steps 2 and 5, and reports what they
 //! would have settled as undecided. A peer that is asked runs only [`own_part`]. A lookup
@@ -47,8 +48,8 @@ use crate::api::changes::{Outcome, Results};
 use crate::api::client::Request;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged};
-use crate::clock::since_boot;
 use crate::peers::{Extent, FanOut, Peers, Responses};
+use crate::util::deadline::Deadline;
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -146,22 +147,14 @@ pub(crate) struct Verdict<T> {
 /// Runs one request in the group.
 pub(crate) struct Coordinator<'a> {
     peers: &'a mut FanOut,
-    /// When the repeats end, on the [`since_boot`] clock. `None` until the first attempt has ended.
-    deadline: Option<Duration>,
+    /// When the repeats end. Long or background work gets one when its first attempt has ended.
+    deadline: Deadline,
 }
 
 impl<'a> Coordinator<'a> {
     /// Afterwards, `peers` skips the peers that were silent in the last attempt.
     pub(crate) fn new(peers: &'a mut FanOut) -> Self {
-        Self::for_request_at(since_boot(), peers)
-    }
-
-    /// For a request that has already waited, such as in a round.
-    pub(crate) fn for_request_at(received: Duration, peers: &'a mut FanOut) -> Self {
-        // A peer answers such a request only once it has loaded a journal, and still reports the load.
-        let waits_for_load = peers.extent() == Some(Extent::AllMessages);
-        let deadline = (!waits_for_load).then(|| received + peers.handover_limit());
-        Self { peers, deadline }
+        Self { deadline: peers.deadline(), peers }
     }
 
     /// Fails if no proxy has a result.
@@ -282,12 +275,10 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Step 5. Pauses and returns true if another attempt may succeed. A crash looks like a handover
-    /// at first, so requests wait only shortly after an owner has gone missing.
+    /// Step 5. Pauses and returns true if another attempt may succeed.
     async fn should_repeat(&mut self) -> bool {
-        let now = since_boot();
-        let deadline = *self.deadline.get_or_insert(now + self.peers.handover_limit());
-        if now >= deadline || !self.peers.may_be_in_handover(now) {
+        self.deadline = self.deadline.or_from_now();
+        if !self.peers.may_repeat(self.deadline) {
             return false;
         }
         sleep(REPEAT_INTERVAL).await;
@@ -297,15 +288,18 @@ impl<'a> Coordinator<'a> {
 }
 
 /// Step 5 for a request in a round. It joins another round, so that it delays no other request.
-pub(crate) async fn change_in_rounds(peers: &Arc<Peers>, request: &mut impl RoundRequest) {
-    let received = since_boot();
+pub(crate) async fn change_in_rounds(
+    peers: &Arc<Peers>,
+    request: &mut impl RoundRequest,
+    deadline: Deadline,
+) {
     if request.attempt().await {
         return;
     }
     // Boxed, to keep the future of every request small.
     Box::pin(async move {
-        let mut peers = peers.fan_out().for_messages(Extent::Names);
-        let mut coordinator = Coordinator::for_request_at(received, &mut peers);
+        let mut peers = peers.fan_out().for_messages(Extent::Names).until(deadline);
+        let mut coordinator = Coordinator::new(&mut peers);
         while coordinator.should_repeat().await && !request.attempt().await {}
     })
     .await;

@@ -137,7 +137,8 @@ impl NameService {
     /// Searches all proxies.
     pub(crate) async fn find(&self, of: TopicAndName) -> NameResult {
         let step = NameStep::find(of, NameSearch::default());
-        self.run_everywhere(&self.send_rounds, vec![step]).await.pop().unwrap_or_default()
+        let mut found = self.run_everywhere(&self.send_rounds, vec![step], Deadline::NONE).await;
+        found.pop().unwrap_or_default()
     }
 
     /// Whether any proxy has a pending message with one of these names.
@@ -148,7 +149,7 @@ impl NameService {
     ) -> anyhow::Result<bool> {
         let search = NameSearch { awaits_commits: true, ..NameSearch::default() };
         let steps = names.into_iter().map(|of| NameStep::find(of, search));
-        let find = self.run_everywhere(&self.send_rounds, steps.collect());
+        let find = self.run_everywhere(&self.send_rounds, steps.collect(), deadline);
         let found = timeout_at(deadline.step_end(), find).await.map_err(|_| anyhow!(TIMED_OUT))?;
         if found.iter().any(|it| it.pending > 0 || it.has_open_commit) {
             return Ok(true);

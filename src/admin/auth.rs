@@ -21,7 +21,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::audit_log::{AuditKind, AuditLogger};
 use super::client_address::ClientAddress;
@@ -32,9 +32,10 @@ use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
-use crate::peers::SHORT_TIMEOUT;
 use crate::peers::claims::with_origin;
+use crate::peers::{Extent, SHORT_TIMEOUT};
 use crate::util::background::run_compute_heavy;
+use crate::util::deadline::Deadline;
 use crate::util::slowdown::RequestTimeout;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,6 +56,8 @@ pub(super) struct RoutePolicy {
     pub(super) is_fenced: bool,
     /// Whether a request waits at the request gate, unless it comes from a peer.
     pub(super) is_gated: bool,
+    /// Whether a request may name so many messages that it runs in pages.
+    pub(super) is_bulk: bool,
     /// How long the route waits for a peer that is alive.
     pub(super) peer_timeout: RequestTimeout,
     pub(super) has_query: bool,
@@ -67,9 +70,20 @@ impl RoutePolicy {
         audit_kind: AuditKind::Operators,
         is_fenced: false,
         is_gated: false,
+        is_bulk: false,
         peer_timeout: SHORT_TIMEOUT,
         has_query: false,
     };
+
+    /// The deadline of a request that arrives now. Only one for an id, key or name has any, because
+    /// the others may scan the store.
+    pub(super) fn deadline(self, extent: Option<Extent>) -> Deadline {
+        if self.is_gated && !self.is_bulk && extent == Some(Extent::Names) {
+            Deadline::from_arrival(Instant::now())
+        } else {
+            Deadline::NONE
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -181,6 +195,8 @@ pub(super) async fn authorize(
             Err(problem) => return problem.into_response(),
         };
     let (mut parts, body) = request.into_parts();
+    let deadline = route.deadline(parts.extensions.get().copied());
+    // The gate's own limit is shorter than the deadline.
     let gate_permit = match auth.gate.enter(route.is_gated, &parts).await {
         Ok(permit) => permit,
         Err(busy) => return gate::rejection(busy),
@@ -192,6 +208,7 @@ pub(super) async fn authorize(
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
     parts.extensions.insert(route);
+    parts.extensions.insert(deadline);
     let is_from_proxy = parts.headers.contains_key(header::PROCESS);
     let run_next = move |request| with_origin(is_from_proxy, next.run(request));
     let audited = match limits.audited_bytes {

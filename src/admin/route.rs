@@ -35,7 +35,7 @@ pub(super) struct Route {
     pub(super) description: String,
     method: HttpMethod,
     handler: MethodRouter<Arc<AdminServices>>,
-    policy: RoutePolicy,
+    pub(super) policy: RoutePolicy,
     /// `None` if the route concerns no messages. Every peer must then respond, whoever owns what.
     pub(super) extent: Option<RouteExtent>,
     /// Whether the route needs no authorization.
@@ -115,6 +115,11 @@ impl Route {
 
     pub(super) fn slow(mut self) -> Self {
         self.policy.peer_timeout = LONG_TIMEOUT;
+        self
+    }
+
+    pub(super) fn bulk(mut self) -> Self {
+        self.policy.is_bulk = true;
         self
     }
 

@@ -129,6 +129,7 @@ fn message_routes() -> Vec<Route> {
             .query::<CancelListQuery>()
             .text_body(TEXT)
             .returns_text(TEXT)
+            .bulk()
             .slow(),
         Route::new(Get, path::PARKED, messages::parked)
             .named("listParked", "list parked messages")
@@ -251,6 +252,7 @@ fn transfer_routes() -> Vec<Route> {
             .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)
             .returns_text(TEXT)
+            .bulk()
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::IMPORT_FILE, transfer::saved_file)
             .named("importFile", "take a stopping peer's file of saved messages")
@@ -513,5 +515,20 @@ mod tests {
         ] {
             assert_eq!(extent(method, path, query), expected, "{method} {path}?{query}");
         }
+    }
+
+    #[test]
+    fn only_a_request_for_one_id_key_or_name_has_a_deadline() {
+        let with_deadline = |query: &str| {
+            let uri = format!("/?{query}").parse().unwrap();
+            let has_deadline = |route: &Route| {
+                route.policy.deadline(route.extent.map(|it| it.of(&uri))).instant().is_some()
+            };
+            table().into_iter().filter(has_deadline).map(|it| it.path).collect::<Vec<_>>()
+        };
+        let by_id = [path::TIMER; 3];
+        assert_eq!(with_deadline("topic=T&key=k"), [[path::TIMERS; 3], by_id].concat());
+        // A reschedule always has a key or name.
+        assert_eq!(with_deadline("topic=T&to=1h"), [&[path::TIMERS], &by_id[..]].concat());
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -20,6 +20,8 @@ use crate::clock::simulate_boot;
 use crate::peers::{Candidate, PeerJournal, ScopeSnapshot, Transport};
 
 const PEER: &str = "10.0.0.2:9878";
+/// When a request that began with its deadline makes its last attempt, if every peer responds.
+const LAST_ATTEMPT: Duration = Duration::from_millis(2_700);
 
 /// The peer's response to each request. `None`, or the end of the script, is silence.
 #[derive(Clone)]
@@ -33,17 +35,19 @@ impl ScriptedPeer {
 
     /// This proxy owns its own journal, and cannot read those in `unread`.
     pub(crate) fn group(&self, unread: &[&str]) -> Arc<Peers> {
-        let peers = Peers::with_transport(&[PEER.parse().unwrap()], self.clone());
         let scope = JournalScope {
             name: "a".to_owned(),
             owned: ["a".to_owned()].into(),
             unread: unread.iter().map(|it| (*it).to_owned()).collect(),
             ..JournalScope::default()
         };
+        self.group_with(move || scope.clone())
+    }
+
+    fn group_with(&self, scope: impl Fn() -> JournalScope + Send + Sync + 'static) -> Arc<Peers> {
+        let peers = Peers::with_transport(&[PEER.parse().unwrap()], self.clone());
         peers.set_journal(PeerJournal {
-            scope: Box::new(move |_| {
-                Some(ScopeSnapshot { scope: scope.clone(), checks: Vec::new() })
-            }),
+            scope: Box::new(move |_| Some(ScopeSnapshot { scope: scope(), checks: Vec::new() })),
             is_unused: Box::new(|_| ready(false).boxed()),
             is_in_group: false,
             has_standbys: false,
@@ -96,6 +100,7 @@ impl Kind for ScriptedChange {
 }
 
 struct Group {
+    all: Arc<Peers>,
     peers: FanOut,
     peer: ScriptedPeer,
 }
@@ -105,8 +110,36 @@ impl Group {
         simulate_boot(Some(Instant::now()));
         let peer = ScriptedPeer::new(script.into_iter().map(|it| it.map(changed)));
         let peers = peer.group(unread);
-        let peers = FanOut::new(&peers, None, Duration::from_secs(1)).for_messages(Extent::Names);
-        Self { peers, peer }
+        Self::of(peers, peer)
+    }
+
+    fn of(all: Arc<Peers>, peer: ScriptedPeer) -> Self {
+        let peers = FanOut::new(&all, None, Duration::from_secs(1)).for_messages(Extent::Names);
+        Self { all, peers, peer }
+    }
+
+    /// The peer responds, and this proxy's journal has no owner for `time`.
+    fn in_handback(time: Duration) -> Self {
+        let started = Instant::now();
+        simulate_boot(Some(started));
+        let peer = ScriptedPeer::new((0..1_000).map(|_| Some(changed(nothing()))));
+        let peers = peer.group_with(move || {
+            let mut scope = JournalScope { name: "a".to_owned(), ..JournalScope::default() };
+            let state =
+                if started.elapsed() < time { &mut scope.changing } else { &mut scope.owned };
+            state.insert("a".to_owned());
+            scope
+        });
+        Self::of(peers, peer)
+    }
+
+    /// Returns whether the cancel is confirmed, and how long it has taken from now on.
+    async fn cancel(&self, arrival: Instant) -> (bool, Duration) {
+        let mut peers = self.peers.clone().until(Deadline::from_arrival(arrival));
+        let change = ScriptedChange { local: result(Outcome::Cancelled), is_repeatable: true };
+        let started = Instant::now();
+        let verdict = Coordinator::new(&mut peers).change(&change).await.unwrap();
+        (verdict.is_confirmed, started.elapsed())
     }
 
     async fn change(&mut self, local: Results, is_repeatable: bool) -> Verdict<Changed> {
@@ -202,7 +235,7 @@ async fn a_change_is_repeated_until_the_missing_owner_responds() {
 #[tokio::test(start_paused = true)]
 async fn only_the_first_requests_wait_for_a_lost_owner() {
     let mut group = Group::new(Vec::new(), &[]);
-    for wait in [group.peers.handover_limit(), Duration::ZERO] {
+    for wait in [Duration::from_millis(1_500), Duration::ZERO] {
         let started = Instant::now();
         let verdict = group.change(result(Outcome::Cancelled), true).await;
         assert_eq!(summary(&verdict), (vec![Outcome::Cancelled], false));
@@ -212,16 +245,66 @@ async fn only_the_first_requests_wait_for_a_lost_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_handback_leaves_no_cancel_unconfirmed() {
+    for handback in [1_600, 2_200, 2_700].map(Duration::from_millis) {
+        let group = Group::in_handback(handback);
+        let cancel_after = async |delay: Duration| {
+            sleep(delay).await;
+            assert_eq!(group.cancel(Instant::now()).await, (true, handback - delay));
+        };
+        join_all([0, 500, 1_550].map(Duration::from_millis).map(cancel_after)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_waits_of_a_request_shorten_its_repeats() {
+    let (group, arrival) = (Group::in_handback(Duration::MAX), Instant::now());
+    let at_gate = Duration::from_secs(1);
+    sleep(at_gate).await;
+    assert_eq!(group.cancel(arrival).await, (false, LAST_ATTEMPT - at_gate));
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_stop_waiting_for_a_journal_that_gets_no_owner() {
+    let group = Group::in_handback(Duration::MAX);
+    for wait in [LAST_ATTEMPT, Duration::from_secs(3) - LAST_ATTEMPT, Duration::ZERO] {
+        assert_eq!(group.cancel(Instant::now()).await, (false, wait));
+    }
+}
+
+/// Its attempts succeed from this time on.
+struct SucceedsAt(Instant);
+
+impl RoundRequest for SucceedsAt {
+    async fn attempt(&mut self) -> bool {
+        Instant::now() >= self.0
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_joins_rounds_until_its_deadline() {
+    for (handback, expected) in [(2_200, 2_200), (9_000, 2_700)] {
+        let (group, started) = (Group::in_handback(Duration::MAX), Instant::now());
+        let mut request = SucceedsAt(started + Duration::from_millis(handback));
+        // Some round has seen the handback.
+        let change = ScriptedChange { local: nothing(), is_repeatable: true };
+        Coordinator::new(&mut group.peers.clone()).change_once(&change).await.unwrap();
+        change_in_rounds(&group.all, &mut request, Deadline::from_arrival(started)).await;
+        assert_eq!(started.elapsed(), Duration::from_millis(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn nested_changes_share_one_wait() {
     // Each group has its own handover, and so would wait in full.
-    let [mut outer, mut first, mut second] = [(); 3].map(|()| Group::new(Vec::new(), &[]));
-    let (started, limit) = (Instant::now(), outer.peers.handover_limit());
+    let [mut outer, mut first, mut second] = [(); 3].map(|()| Group::in_handback(Duration::MAX));
+    let started = Instant::now();
     let change = ScriptedChange { local: result(Outcome::Cancelled), is_repeatable: true };
-    let mut coordinator = Coordinator { peers: &mut outer.peers, deadline: None };
+    let mut coordinator = Coordinator::new(&mut outer.peers);
     for group in [&mut first, &mut second] {
         let verdict = coordinator.change_nested(&mut group.peers, &change).await.unwrap();
         assert!(!verdict.is_confirmed);
-        assert!((limit..limit + 2 * REPEAT_INTERVAL).contains(&started.elapsed()));
+        assert_eq!(started.elapsed(), LAST_ATTEMPT);
     }
 }
 

@@ -5,6 +5,7 @@ use crate::api::names::{NameResult, NameSearch, NameStep, TopicAndName};
 use crate::domain::ending::{Fate, NameEnding};
 use crate::store::{HistoryQuery, LookupError, Mark};
 use crate::timers::{Timer, TimerState};
+use crate::util::deadline::Deadline;
 
 /// `None` unless a withdrawal has found out whether the message arrives.
 pub(super) fn ending_of(timer: &Timer) -> Option<NameEnding> {
@@ -21,10 +22,11 @@ impl NameService {
     pub(super) async fn find_endings_everywhere(
         &self,
         names: Vec<TopicAndName>,
+        deadline: Deadline,
     ) -> Vec<NameResult> {
         let search = NameSearch { wants_ending: true, ..NameSearch::default() };
         let steps = names.into_iter().map(|of| NameStep::find(of, search));
-        self.run_everywhere(&self.commit_rounds, steps.collect()).await
+        self.run_everywhere(&self.commit_rounds, steps.collect(), deadline).await
     }
 
     /// Adds this proxy's ending to the result of each step that wants one.

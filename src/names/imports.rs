@@ -7,6 +7,7 @@ use super::rounds::ROUND_STEPS;
 use super::table::NameGuard;
 use crate::api::names::{NameSearch, NameStep, TopicAndName};
 use crate::domain::stamp::Stamp;
+use crate::util::deadline::Deadline;
 
 /// Keeps the name of an imported message in the table, so that a concurrent request does not take
 /// it for unused. Drop it when the message is stored.
@@ -58,7 +59,7 @@ impl NameService {
             // it.
             let names: Vec<_> = page.iter().map(|(of, _)| self.table.enter(of.clone())).collect();
             let steps = names.iter().map(|it| NameStep::find(it.of.clone(), search)).collect();
-            let results = self.run_everywhere(&self.commit_rounds, steps).await;
+            let results = self.run_everywhere(&self.commit_rounds, steps, Deadline::NONE).await;
             for (((_, stamp), name), found) in page.iter().zip(names).zip(results) {
                 if found.has_failed {
                     return None;

@@ -18,6 +18,7 @@ use crate::coordinator::{
     ChangeResponse, Coordinator, CopyChange, Kind, RoundRequest, Verdict, change_in_rounds,
 };
 use crate::peers::Extent;
+use crate::util::deadline::Deadline;
 use crate::util::rounds::Rounds;
 
 /// Several rounds keep a slow message from delaying all sends. The limit bounds peer connections.
@@ -46,25 +47,31 @@ impl NameService {
         }
     }
 
-    /// Returns one result for each step.
+    /// Returns one result for each step. The deadline ends only the repeats across a handover.
     pub(super) async fn run_everywhere(
         &self,
         queue: &RoundQueue,
         steps: Vec<NameStep>,
+        deadline: Deadline,
     ) -> Vec<NameResult> {
         let shares_search = steps.iter().any(|it| it.wants_floor() || it.wants_ending());
         let results = if steps.is_empty() || (self.is_alone() && !shares_search) {
             Box::pin(self.run_here(&steps)).await.results
         } else {
-            self.run_in_rounds(queue, steps).await
+            self.run_in_rounds(queue, steps, deadline).await
         };
         results.into_iter().map(NameResult::into_final).collect()
     }
 
-    async fn run_in_rounds(&self, queue: &RoundQueue, steps: Vec<NameStep>) -> Vec<NameResult> {
+    async fn run_in_rounds(
+        &self,
+        queue: &RoundQueue,
+        steps: Vec<NameStep>,
+        deadline: Deadline,
+    ) -> Vec<NameResult> {
         let count = steps.len();
         let mut request = QueuedSteps { service: self, queue, steps, results: None };
-        change_in_rounds(&self.peers, &mut request).await;
+        change_in_rounds(&self.peers, &mut request, deadline).await;
         let stopping = || vec![NameResult::undecided("the proxy is stopping"); count];
         request.results.unwrap_or_else(stopping)
     }

@@ -34,6 +34,8 @@ use crate::util::slowdown::RequestTimeout;
 
 /// The time to store the new messages and withdraw the old ones. A send with less is rejected.
 const CHANGE_RESERVE: RequestTimeout = RequestTimeout::from_millis(800);
+/// The same for a request that only cancels, and so can wait longer for a handover.
+const CANCEL_RESERVE: RequestTimeout = RequestTimeout::from_millis(200);
 pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
 const MIGRATED: &str = "the message with this name was migrated to a 5.x cluster, where it \
     cannot be replaced; use another name until it is due";
@@ -138,7 +140,9 @@ impl NamedSend {
 
     /// The deadline for the steps before the store gets the messages.
     fn submit_deadline(&self) -> Deadline {
-        self.deadline.leaving(CHANGE_RESERVE)
+        // A half message has no members.
+        let only_cancels = !self.members.is_empty() && self.holds().next().is_none();
+        self.deadline.leaving(if only_cancels { CANCEL_RESERVE } else { CHANGE_RESERVE })
     }
 
     /// The messages that it may store.
@@ -481,7 +485,7 @@ impl NameService {
         loop {
             let floor_before = series_floor();
             let steps = send.names.iter().map(step).collect();
-            let found = self.run_everywhere(rounds, steps).await;
+            let found = self.run_everywhere(rounds, steps, send.submit_deadline()).await;
             // A search can miss both series of a concurrent registration, and so an overdue occurrence.
             if series_floor() == floor_before || found.iter().any(|it| it.pending > 0) {
                 return (found, None);

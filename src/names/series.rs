@@ -19,6 +19,7 @@ use crate::domain::runs::{MAX_CLOCK_DIFFERENCE_MS, Run};
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
 use crate::store::{ChangeError, Hold, TimerId};
+use crate::util::deadline::Deadline;
 
 const MAX_QUEUED_NAMES: usize = 100_000;
 /// Few enough that the lookups of requests do not wait long behind them.
@@ -131,7 +132,7 @@ async fn finish_replaces(service: &NameService, names: &[TopicAndName], problems
     });
     let withdrawals = withdrawals.collect();
     // A later advance repeats what stays undecided.
-    let results = service.run_everywhere(&service.commit_rounds, withdrawals).await;
+    let results = service.run_everywhere(&service.commit_rounds, withdrawals, Deadline::NONE).await;
     if contested.is_empty() || results.iter().any(|it| it.undecided.is_some()) {
         return;
     }
@@ -154,5 +155,5 @@ async fn find(
 ) -> Vec<NameResult> {
     let search = NameSearch { wants_survivor, ..NameSearch::default() };
     let steps = names.iter().map(|of| NameStep::find(of.clone(), search)).collect();
-    service.run_everywhere(&service.commit_rounds, steps).await
+    service.run_everywhere(&service.commit_rounds, steps, Deadline::NONE).await
 }

@@ -20,6 +20,7 @@ use crate::domain::actor::Actor;
 use crate::domain::stamp::Stamp;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
 use crate::timers::{CHANGE_TIMEOUT, check_not_evacuated};
+use crate::util::deadline::Deadline;
 
 /// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -104,7 +105,8 @@ impl NameService {
         if self.journal.is_some() && self.peers.is_enabled() {
             // Every round carries that stamp, and a plain search is the cheapest step.
             let step = NameStep::find(of.clone(), NameSearch::default());
-            let round = Box::pin(self.run_everywhere(&self.commit_rounds, vec![step]));
+            let round =
+                Box::pin(self.run_everywhere(&self.commit_rounds, vec![step], Deadline::NONE));
             // A silent peer must not fail the request.
             drop(timeout_at(deadline, round).await);
         }
@@ -180,6 +182,6 @@ impl NameService {
 
     async fn run_for_commit(&self, of: &TopicAndName, action: NameAction) -> NameResult {
         let steps = vec![NameStep::new(of.clone(), action)];
-        self.run_everywhere(&self.commit_rounds, steps).await.remove(0)
+        self.run_everywhere(&self.commit_rounds, steps, Deadline::NONE).await.remove(0)
     }
 }

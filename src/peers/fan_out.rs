@@ -21,6 +21,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merge, header};
 use crate::clock::since_boot;
 use crate::domain::actor::Actor;
+use crate::util::deadline::Deadline;
 
 /// Calls `read` with the owners according to `own` and the peers' last responses.
 fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owners<'_>) -> T) -> T {
@@ -41,6 +42,10 @@ pub(crate) struct FanOut {
     /// Whom the peers record for the changes that they make.
     actor: Actor,
     timeout: Duration,
+    /// Ends the request's repeats. A running exchange has only its `timeout`.
+    deadline: Deadline,
+    /// When the last exchange with the peers began, on the [`since_boot`] clock.
+    exchange_started: Duration,
     /// Peers that did not respond. Later exchanges skip them.
     unanswered: BTreeSet<Missing>,
     /// Set if the request concerns messages, for which a journal's owner responds.
@@ -59,6 +64,8 @@ impl FanOut {
             token,
             actor: Actor::default(),
             timeout,
+            deadline: Deadline::NONE,
+            exchange_started: Duration::ZERO,
             unanswered: BTreeSet::new(),
             extent: None,
             scopes: Vec::new(),
@@ -78,17 +85,21 @@ impl FanOut {
         Self { actor, ..self }
     }
 
+    pub(crate) fn until(self, deadline: Deadline) -> Self {
+        Self { deadline, ..self }
+    }
+
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
     }
 
-    pub(crate) fn handover_limit(&self) -> Duration {
-        self.local.as_ref().map_or(Duration::ZERO, |peers| peers.handover_limit())
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.deadline
     }
 
-    /// Whether an owner has gone missing only recently. `now` is on the [`since_boot`] clock.
-    pub(crate) fn may_be_in_handover(&self, now: Duration) -> bool {
-        self.peers.as_ref().is_some_and(|it| it.handover_of(self.extent).may_be_running(now))
+    /// Whether an owner has gone missing only recently, and there is time for another attempt.
+    pub(crate) fn may_repeat(&self, deadline: Deadline) -> bool {
+        self.peers.as_ref().is_some_and(|it| it.may_repeat(self.extent, deadline))
     }
 
     /// Whether the peer with this store id has left the group for good.
@@ -203,7 +214,7 @@ impl FanOut {
             let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
             let absent =
                 missing.iter().cloned().chain(changing.cloned().map(Missing::Journal)).collect();
-            peers.handover_of(self.extent).observe(absent, since_boot());
+            peers.handover_of(self.extent).observe(absent, self.exchange_started, since_boot());
         }
         missing.into_iter().collect()
     }
@@ -299,6 +310,7 @@ impl FanOut {
     ) -> Vec<(SocketAddr, Response)> {
         self.scopes.clear();
         let Some(peers) = self.peers.clone() else { return Vec::new() };
+        self.exchange_started = since_boot();
         let (mut candidates, resolution) = peers.candidates().await;
         if let Some(own) = own_scope {
             self.unused = peers.unused_journals().await;

@@ -83,6 +83,10 @@ impl Transport for HttpTransport {
         Box::pin(self.send_while_alive(peer, request, limit))
     }
 
+    fn time_to_detect_silence(&self) -> Duration {
+        PING_INTERVAL + SUSPECT_PING_TIMEOUT.get()
+    }
+
     fn close_expired(&self) {
         self.connections.close_expired();
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::handover::MAX_WAIT;
 use super::table::Candidate;
 use crate::api::client::{ClientError, Request, Response};
 
@@ -17,9 +16,9 @@ pub(crate) trait Transport: Send + Sync {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Response, ClientError>>;
 
-    /// For how long a request is repeated across a handover. Its client must wait longer.
-    fn handover_limit(&self) -> Duration {
-        MAX_WAIT
+    /// How long it takes to find out that a silent peer is still silent.
+    fn time_to_detect_silence(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Closes the connections that have been idle for too long.

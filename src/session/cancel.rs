@@ -11,7 +11,6 @@ use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::Outcome;
-use crate::clock::since_boot;
 use crate::coordinator::RoundOutcome;
 use crate::domain::actor::Means;
 use crate::intercept::hold::PendingResponse;
@@ -39,7 +38,6 @@ impl RequestContext {
             }
         };
         let (this, rounds) = (Arc::clone(self), Arc::clone(self.shared.parts.requests.cancels()));
-        let started = since_boot();
         let means = if is_send(&request) { Means::CancellingSend } else { Means::Recall };
         let actor = self.actor(means, &request);
         let step_actor = actor.clone();
@@ -55,7 +53,7 @@ impl RequestContext {
                 let alone = Box::pin(this.shared.parts.requests.recall(
                     &recall,
                     &actor,
-                    started,
+                    deadline,
                     Some(outcome),
                 ));
                 let mut alone = pin!(this.fence.guard(alone));

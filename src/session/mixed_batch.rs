@@ -17,7 +17,6 @@ use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::cancel_steps::{CancelStep, MAX_CANCEL_STEPS};
 use crate::api::changes::Recall;
-use crate::clock::since_boot;
 use crate::domain::actor::Actor;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
@@ -140,10 +139,12 @@ impl RequestContext {
             let requests = &this.shared.parts.requests;
             let cancel = async |cancel: (Recall, Actor)| {
                 let (recall, actor) = cancel;
-                let (started, step) = (since_boot(), CancelStep::Recall(recall.clone()));
-                let round =
-                    requests.cancels().join(step, actor.clone(), None, this.fence.clone()).await;
-                let result = requests.recall(&recall, &actor, started, round).await;
+                let (deadline, step) = (Deadline::NONE, CancelStep::Recall(recall.clone()));
+                let round = requests
+                    .cancels()
+                    .join(step, actor.clone(), None, this.fence.clone(), deadline)
+                    .await;
+                let result = requests.recall(&recall, &actor, deadline, round).await;
                 (result, recall)
             };
             let mut results = stream::iter(distinct).map(cancel).buffered(MAX_CANCEL_STEPS);

@@ -29,6 +29,17 @@ impl Deadline {
         Self(Some(arrival + REQUEST_TIME.get()))
     }
 
+    /// For the simulation, whose clients wait for less time.
+    #[cfg(test)]
+    pub(crate) fn after(time: Duration) -> Self {
+        Self(Some(Instant::now() + time))
+    }
+
+    /// Gives work without a deadline that of a request that arrives now.
+    pub(crate) fn or_from_now(self) -> Self {
+        Self(Some(self.step_end()))
+    }
+
     pub(crate) fn instant(self) -> Option<Instant> {
         self.0
     }

@@ -26,6 +26,7 @@ use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, Responses, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place, RequestId};
 use crate::timers::TopicScope;
+use crate::util::deadline::Deadline;
 use crate::util::text_file;
 
 /// An incoming request, with the context needed to forward it to the peers. Extracting it fails if
@@ -78,6 +79,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let is_verified_peer = is_from_verified_peer(parts, &api.peers);
         let actor = actor_of(parts, is_verified_peer);
         let peers = FanOut::new(&api.peers, token.clone(), timeout).on_behalf_of(actor.clone());
+        let peers = peers.until(parts.extensions.get().copied().unwrap_or(Deadline::NONE));
         let peers = if is_forwarded { peers.local_only() } else { peers };
         let peers = match parts.extensions.get::<Extent>() {
             Some(extent) => peers.for_messages(*extent),

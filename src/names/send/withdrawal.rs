@@ -98,7 +98,7 @@ impl NameService {
                         return vec![result.into_final()];
                     }
                 }
-                Box::pin(self.run_everywhere(rounds, steps.clone())).await
+                Box::pin(self.run_everywhere(rounds, steps.clone(), send.deadline)).await
             };
             let results = timeout_at(send.deadline.step_end(), run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
@@ -131,7 +131,7 @@ impl NameService {
         names: Vec<TopicAndName>,
         applied: &mut Applied,
     ) {
-        let find = self.find_endings_everywhere(names);
+        let find = self.find_endings_everywhere(names, send.deadline);
         let results = timeout_at(send.deadline.step_end(), find).await;
         for result in results.unwrap_or_else(|_| vec![NameResult::undecided(TIMED_OUT)]) {
             let fate = result.ending.map(|it| it.fate);

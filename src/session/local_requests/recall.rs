@@ -1,8 +1,6 @@
 //! Cancellation by clients: a recall with the handle from a send response, or a send with
 //! `TIMER_DEL_UNIQKEY`. It succeeds only if the message is certain never to be delivered.
 
-use std::time::Duration;
-
 use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
@@ -17,6 +15,7 @@ use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::Send;
 use crate::store::LookupError;
 use crate::timers::TimerError;
+use crate::util::deadline::Deadline;
 
 impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
@@ -32,14 +31,14 @@ impl LocalRequests {
         &self,
         recall: &Recall,
         actor: &Actor,
-        started: Duration,
+        deadline: Deadline,
         round: Option<RoundOutcome>,
     ) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
-        let mut peers =
-            self.parts.peers.fan_out().for_messages(Extent::Names).on_behalf_of(actor.clone());
+        let peers = self.parts.peers.fan_out().for_messages(Extent::Names);
+        let mut peers = peers.on_behalf_of(actor.clone()).until(deadline);
         let recall = GroupRecall::new(&self.parts.timers, recall, actor, round);
-        let verdict = Coordinator::for_request_at(started, &mut peers).change(&recall).await;
+        let verdict = Coordinator::new(&mut peers).change(&recall).await;
         let Verdict { merged, unsearched, .. } =
             verdict.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
         let Recalled { outcome, why, .. } =

@@ -31,8 +31,8 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const KEYS: usize = 8;
 /// As in production, clients give up before a takeover.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(700);
-/// How long a proxy repeats a request during a handover.
-const HANDOVER_LIMIT: Duration = Duration::from_millis(1_500);
+/// How long a fault may delay a request that it does not concern.
+const MAX_DELAY: Duration = Duration::from_millis(1_500);
 /// What the contract allows beyond the takeover timeout.
 const RECOVERY_MARGIN: Duration = Duration::from_secs(3);
 
@@ -431,9 +431,9 @@ impl Run {
             event if event.is_at_broker() && client.broker == BROKERS[0] => {
                 since.max(self.until) + recovery
             }
-            // The simulated lease is shorter than the limit of a handover.
+            // The simulated lease is shorter than `MAX_DELAY`.
             Event::BrokerFreezeDuringStop if self.world.now() < self.until => since + LEASE / 2,
-            event if event.is_at_broker() || event.is_harmless() => since + HANDOVER_LIMIT,
+            event if event.is_at_broker() || event.is_harmless() => since + MAX_DELAY,
             _ => since + recovery,
         }
     }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::requests::{Change, Proxy, SendRequest};
 use super::selections::Preview;
-use super::{CLIENT_TIMEOUT, HANDOVER_LIMIT, NAMES};
+use super::{CLIENT_TIMEOUT, NAMES};
 use crate::journal::tests::simulation::workload::Application;
 use crate::journal::tests::simulation::world::{Defect, MACHINES, Shared, World};
 use crate::net::fence::FenceToken;
@@ -33,8 +33,8 @@ pub(super) struct Limits {
     /// For the response of a peer.
     pub(super) peer: Duration,
     /// For repeating the request across a handover.
-    pub(super) handover: Duration,
-    /// As in production, it leaves time for the last exchange of a handover.
+    pub(super) deadline: Duration,
+    /// It leaves time for the last exchange of a handover.
     pub(super) client: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Limits {
     pub(super) const FAULT: Self = Self {
         step: Duration::from_millis(200),
         peer: Duration::from_millis(400),
-        handover: Duration::from_millis(250),
+        deadline: Duration::from_millis(350),
         client: CLIENT_TIMEOUT,
     };
 
@@ -51,7 +51,7 @@ impl Limits {
     pub(super) const PLANNED: Self = Self {
         step: Duration::from_millis(600),
         peer: Duration::from_millis(800),
-        handover: HANDOVER_LIMIT,
+        deadline: Duration::from_millis(2_200),
         client: Duration::from_secs(3),
     };
 }
@@ -109,7 +109,7 @@ impl Network {
 
     pub(super) fn set_limits(&self, mut limits: Limits) {
         if self.shared.defect == Some(Defect::NoHandoverRetry) {
-            limits.handover = Duration::ZERO;
+            limits.deadline = Duration::ZERO;
         }
         *self.sockets.limits.lock() = limits;
     }

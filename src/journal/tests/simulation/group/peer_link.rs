@@ -56,10 +56,6 @@ impl Transport for PeerLink {
             response.map_err(|err| ClientError::NoResponse(err.into()))
         })
     }
-
-    fn handover_limit(&self) -> Duration {
-        self.sockets.limits().handover
-    }
 }
 
 fn address_of(machine: usize) -> SocketAddr {

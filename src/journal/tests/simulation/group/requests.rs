@@ -152,7 +152,8 @@ impl Proxy {
 
     /// Returns whether the change is confirmed.
     pub(super) async fn coordinate(self, change: Change) -> bool {
-        let mut peers = self.fan_out(Extent::Names);
+        let deadline = Deadline::after(self.sockets.limits().deadline);
+        let mut peers = self.fan_out(Extent::Names).until(deadline);
         let kind = ChangeByKey { proxy: &self, change: &change };
         let verdict = Coordinator::new(&mut peers).change(&kind).await;
         let scopes = self.peers().table().last_scopes.clone();
