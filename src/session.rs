@@ -45,6 +45,7 @@ mod response_queue;
 mod sequencer;
 mod store_host;
 mod throttle;
+mod topic_demand;
 mod undecoded_hold;
 
 use std::collections::BTreeSet;

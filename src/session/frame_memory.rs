@@ -3,18 +3,24 @@
 //! A frame reserves its whole length before it is received, so partly received frames cannot
 //! deadlock. It may do so if its [`Share`] then has no more memory than remains free. One topic
 //! therefore gets at most half, and any number of them leave room for smaller frames.
+//! A quiet topic's hold that finds no room may use a small allowance, and otherwise waits in front.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::topic_demand::TopicDemand;
 
 /// With this many, a frame of the maximum size fits beside a flood on another topic.
 const CAPACITY_IN_FRAMES: usize = 8;
 /// Longer frames have a share of their own, so that a topic's shorter ones do not queue behind them.
 const MAX_SHORT_BYTES: usize = 1 << 20;
+/// The index in [`State::used`] of the allowance for quiet topics.
+const ALLOWANCE: usize = 3;
 
 /// Each kind may use three quarters of the memory, so that it cannot stop the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,20 +39,24 @@ struct Share {
     topic_hash: u64,
     kind: FrameKind,
     is_long: bool,
+    uses_allowance: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct FrameMemory(Mutex<State>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
     capacity: usize,
-    /// Indexed by [`FrameKind`].
-    used: [usize; 3],
-    /// The length of the holds that come over slow links.
+    /// Indexed by [`Share::pool`].
+    used: [usize; 4],
+    /// The part of the memory of holds that slow links use.
     slow_bytes: usize,
     shares: HashMap<Share, Usage>,
-    waiting: VecDeque<Waiter>,
+    /// No queue is empty.
+    queues: HashMap<Share, BTreeMap<Turn, Waiter>>,
+    /// Of holds.
+    demand: TopicDemand,
     next_id: u64,
 }
 
@@ -57,13 +67,24 @@ struct Usage {
     whole_frames: usize,
 }
 
+/// Of the waiting frames that fit, the one with the lowest turn is served first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    priority: Priority,
+    id: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    /// The frame already has some memory.
+    Resuming,
+    Quiet,
+    Normal,
+}
+
 #[derive(Debug)]
 struct Waiter {
-    id: u64,
-    share: Share,
     bytes: usize,
-    /// Whether the frame already has some memory.
-    is_resuming: bool,
     granted: oneshot::Sender<()>,
 }
 
@@ -71,18 +92,32 @@ struct Waiter {
 #[derive(Debug)]
 pub(super) struct FramePermit {
     memory: Arc<FrameMemory>,
-    id: u64,
     share: Share,
+    turn: Turn,
     len: usize,
     /// The part of `len` that is not reserved.
     missing: usize,
     is_slow_hold: bool,
 }
 
+impl Share {
+    /// The index of the memory that it uses: that of its kind, or the allowance.
+    fn pool(self) -> usize {
+        if self.uses_allowance { ALLOWANCE } else { self.kind as usize }
+    }
+}
+
 impl FrameMemory {
     pub(super) fn new(max_frame_bytes: usize) -> Arc<Self> {
-        let capacity = CAPACITY_IN_FRAMES * max_frame_bytes;
-        Arc::new(Self(Mutex::new(State { capacity, ..State::default() })))
+        Arc::new(Self(Mutex::new(State {
+            capacity: CAPACITY_IN_FRAMES * max_frame_bytes,
+            used: [0; 4],
+            slow_bytes: 0,
+            shares: HashMap::new(),
+            queues: HashMap::new(),
+            demand: TopicDemand::new(Instant::now()),
+            next_id: 0,
+        })))
     }
 
     /// Waits for the frame's turn, and reserves its length.
@@ -92,16 +127,10 @@ impl FrameMemory {
         kind: FrameKind,
         len: usize,
     ) -> FramePermit {
-        let share = Share { topic_hash: xxh3_64(topic), kind, is_long: len > MAX_SHORT_BYTES };
-        let id = self.0.lock().new_id();
-        let mut permit = FramePermit {
-            memory: Arc::clone(self),
-            id,
-            share,
-            len,
-            missing: len,
-            is_slow_hold: false,
-        };
+        let (share, turn) = self.0.lock().assign(xxh3_64(topic), kind, len);
+        let memory = Arc::clone(self);
+        let mut permit =
+            FramePermit { memory, share, turn, len, missing: len, is_slow_hold: false };
         permit.restore().await;
         permit
     }
@@ -116,7 +145,7 @@ impl FrameMemory {
     #[cfg(test)]
     pub(super) fn load(&self) -> (usize, usize) {
         let state = self.0.lock();
-        (state.used.iter().sum(), state.waiting.len())
+        (state.used.iter().sum(), state.queues.values().map(BTreeMap::len).sum())
     }
 }
 
@@ -126,7 +155,8 @@ impl FramePermit {
     }
 
     pub(super) fn record_slow_link(&mut self) {
-        if self.share.kind == FrameKind::Hold && !std::mem::replace(&mut self.is_slow_hold, true) {
+        if self.share.pool() == FrameKind::Hold as usize && !self.is_slow_hold {
+            self.is_slow_hold = true;
             self.memory.0.lock().slow_bytes += self.len;
         }
     }
@@ -135,10 +165,10 @@ impl FramePermit {
     pub(super) fn is_needed(&self) -> bool {
         let state = self.memory.0.lock();
         let own_bytes = state.usage(self.share).bytes;
-        state.waiting.iter().any(|waiter| {
-            let is_affected = waiter.share.kind == self.share.kind
-                || !state.is_fair(waiter, state.free_in_total());
-            is_affected && state.usage(waiter.share).bytes <= own_bytes
+        state.candidates().any(|(share, _, bytes)| {
+            let is_affected = share.kind == self.share.kind
+                || !state.is_fair(share, bytes, state.free_in_total());
+            is_affected && state.usage(share).bytes <= own_bytes
         })
     }
 
@@ -147,6 +177,7 @@ impl FramePermit {
         assert!(0 < received && received < self.len, "the frame is not partly received");
         if self.missing == 0 {
             self.missing = self.len - received;
+            self.turn.priority = Priority::Resuming;
             let mut state = self.memory.0.lock();
             state.release(self.share, Usage { bytes: self.missing, whole_frames: 1 });
         }
@@ -159,9 +190,7 @@ impl FramePermit {
             return;
         }
         let (granted, mut grant) = oneshot::channel();
-        let is_resuming = bytes < self.len;
-        let waiter = Waiter { id: self.id, share: self.share, bytes, is_resuming, granted };
-        self.memory.0.lock().enqueue(waiter);
+        self.memory.0.lock().enqueue(self.share, self.turn, Waiter { bytes, granted });
         // Awaiting could yield although the memory is reserved.
         if grant.try_recv().is_err() {
             assert!(grant.await.is_ok(), "only its permit removes a waiter");
@@ -175,18 +204,29 @@ impl Drop for FramePermit {
         if self.is_slow_hold {
             state.slow_bytes -= self.len;
         }
-        let position = state.waiting.iter().position(|it| it.id == self.id);
-        let waiter = position.and_then(|at| state.waiting.remove(at));
-        let missing = waiter.map_or(self.missing, |it| it.bytes);
+        let missing = state.dequeue(self.share, self.turn).map_or(self.missing, |it| it.bytes);
         let usage = Usage { bytes: self.len - missing, whole_frames: usize::from(missing == 0) };
         state.release(self.share, usage);
     }
 }
 
 impl State {
-    fn new_id(&mut self) -> u64 {
+    /// Chooses the share and the turn of a new frame.
+    fn assign(&mut self, topic_hash: u64, kind: FrameKind, len: usize) -> (Share, Turn) {
         self.next_id += 1;
-        self.next_id
+        let id = self.next_id;
+        let share =
+            Share { topic_hash, kind, is_long: len > MAX_SHORT_BYTES, uses_allowance: false };
+        if kind == FrameKind::Hold {
+            self.demand.record(topic_hash, len, Instant::now());
+        }
+        if kind != FrameKind::Hold || !self.demand.is_quiet(topic_hash) {
+            return (share, Turn { priority: Priority::Normal, id });
+        }
+        let (allowance, priority) = (Share { uses_allowance: true, ..share }, Priority::Quiet);
+        let uses_allowance =
+            !self.fits(share, priority, len) && self.fits(allowance, priority, len);
+        (Share { uses_allowance, ..share }, Turn { priority, id })
     }
 
     fn usage(&self, share: Share) -> Usage {
@@ -197,28 +237,45 @@ impl State {
         self.capacity - self.used.iter().sum::<usize>()
     }
 
-    fn is_fair(&self, waiter: &Waiter, free: usize) -> bool {
-        self.usage(waiter.share).bytes + 2 * waiter.bytes <= free
+    fn is_fair(&self, share: Share, bytes: usize, free: usize) -> bool {
+        self.usage(share).bytes + 2 * bytes <= free
     }
 
-    fn fits(&self, waiter: &Waiter) -> bool {
-        let free_for_kind = self.capacity / 4 * 3 - self.used[waiter.share.kind as usize];
-        let free = self.free_in_total().min(free_for_kind);
+    fn fits(&self, share: Share, priority: Priority, bytes: usize) -> bool {
+        let eighths = if share.uses_allowance { 1 } else { 6 };
+        let free = self.free_in_total().min(self.capacity / 8 * eighths - self.used[share.pool()]);
         // Of the frames that have shrunk, the last to have been whole always fits again in the end.
-        let must_proceed = waiter.is_resuming && self.usage(waiter.share).whole_frames == 0;
-        self.is_fair(waiter, free) || (must_proceed && waiter.bytes <= free)
+        let must_proceed = priority == Priority::Resuming && self.usage(share).whole_frames == 0;
+        bytes <= free && (must_proceed || self.is_fair(share, bytes, free))
     }
 
-    fn enqueue(&mut self, waiter: Waiter) {
-        match waiter.is_resuming {
-            true => self.waiting.push_front(waiter),
-            false => self.waiting.push_back(waiter),
-        }
+    /// The waiting frames that may be next, with the bytes that they need: the first of each share,
+    /// and those that resume.
+    fn candidates(&self) -> impl Iterator<Item = (Share, Turn, usize)> {
+        self.queues.iter().flat_map(|(share, queue)| {
+            let waiters = queue.iter().enumerate();
+            waiters
+                .take_while(|(at, (turn, _))| *at == 0 || turn.priority == Priority::Resuming)
+                .map(move |(_, (turn, waiter))| (*share, *turn, waiter.bytes))
+        })
+    }
+
+    fn enqueue(&mut self, share: Share, turn: Turn, waiter: Waiter) {
+        self.queues.entry(share).or_default().insert(turn, waiter);
         self.grant();
     }
 
+    fn dequeue(&mut self, share: Share, turn: Turn) -> Option<Waiter> {
+        let queue = self.queues.get_mut(&share)?;
+        let waiter = queue.remove(&turn);
+        if queue.is_empty() {
+            self.queues.remove(&share);
+        }
+        waiter
+    }
+
     fn release(&mut self, share: Share, released: Usage) {
-        self.used[share.kind as usize] -= released.bytes;
+        self.used[share.pool()] -= released.bytes;
         let usage = self.shares.entry(share).or_default();
         usage.bytes -= released.bytes;
         usage.whole_frames -= released.whole_frames;
@@ -228,19 +285,19 @@ impl State {
         self.grant();
     }
 
-    /// Serves the waiting frames that fit. The new frames of a share keep their order.
+    fn next_to_grant(&self) -> Option<(Share, Turn, usize)> {
+        self.candidates()
+            .filter(|(share, turn, bytes)| self.fits(*share, turn.priority, *bytes))
+            .min_by_key(|(_, turn, _)| *turn)
+    }
+
+    /// Serves the waiting frames that fit.
     fn grant(&mut self) {
-        let mut blocked = HashSet::new();
-        for _ in 0..self.waiting.len() {
-            let Some(waiter) = self.waiting.pop_front() else { break };
-            let has_turn = waiter.is_resuming || !blocked.contains(&waiter.share);
-            if !(has_turn && self.fits(&waiter)) {
-                blocked.insert(waiter.share);
-                self.waiting.push_back(waiter);
-                continue;
-            }
-            self.used[waiter.share.kind as usize] += waiter.bytes;
-            let usage = self.shares.entry(waiter.share).or_default();
+        while let Some((share, turn, _)) = self.next_to_grant()
+            && let Some(waiter) = self.dequeue(share, turn)
+        {
+            self.used[share.pool()] += waiter.bytes;
+            let usage = self.shares.entry(share).or_default();
             usage.bytes += waiter.bytes;
             usage.whole_frames += 1;
             // Without a receiver, the permit is about to be dropped, which releases the memory.
@@ -287,6 +344,24 @@ mod tests {
                 assert!(memory.0.lock().shares.is_empty());
             }
         }
+    }
+
+    #[test]
+    fn quiet_topics_use_the_allowance_and_then_wait_in_front() {
+        let memory = FrameMemory::new(16 * MIB);
+        (0..3).for_each(|_| drop(flood(&memory, 60, Hold)));
+        let mut permits = flood(&memory, 60, Hold);
+        let quiet = Vec::from_iter((90..99).filter_map(|it| try_take(&memory, it, Hold, 4 * MIB)));
+        assert_eq!((permits.len(), quiet.len()), (23, 3));
+        assert!(try_take(&memory, 0, Hold, MIB).is_some());
+        assert!(try_take(&memory, 0, Other, 8 * MIB).is_some());
+
+        let topics = [59usize, 99].map(usize::to_be_bytes);
+        let mut waiting = topics.each_ref().map(|it| Box::pin(memory.take(it, Hold, 4 * MIB)));
+        assert!(waiting.iter_mut().all(|it| it.as_mut().now_or_never().is_none()));
+        permits.pop();
+        let granted = waiting.each_mut().map(|it| it.as_mut().now_or_never());
+        assert_eq!(granted.map(|it| it.is_some()), [false, true]);
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! classified by [`crate::intercept`]. Owns the client's read half and the broker's write half.
 
 mod buffering;
+mod hold_detector;
 mod partial_frame;
-mod preview;
 
 use std::io;
 use std::pin::pin;
@@ -67,8 +67,8 @@ pub(super) struct Inbound<'a> {
     guard: Option<Box<WhitelistGuard>>,
     /// Whether the guard must check the current frame.
     needs_check: bool,
-    /// When a large send was last rejected after it had waited for memory.
-    waited_in_vain_at: Option<Instant>,
+    /// Of the last large hold that was rejected after it had waited for memory.
+    rejected_hold_deadline: Option<Deadline>,
     /// When the data of the first read arrived, if it had to wait for the upstream connection.
     waiting_since: Option<Instant>,
     /// Exists only during a flood, from a frame of a read until the next flush.
@@ -120,7 +120,7 @@ impl<'a> Inbound<'a> {
             backlog: None,
             guard,
             needs_check: false,
-            waited_in_vain_at: None,
+            rejected_hold_deadline: None,
             waiting_since,
             flood_filter: None,
         }

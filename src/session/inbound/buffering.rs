@@ -9,8 +9,8 @@ use std::pin::pin;
 use futures_util::future::poll_immediate;
 use tokio::time::{Instant, timeout_at};
 
-use super::partial_frame::PartialFrame;
-use super::preview::Preview;
+use super::hold_detector::HoldDetector;
+use super::partial_frame::{MAX_PAUSE, PartialFrame};
 use super::{DelayCandidate, FrameOutcome, Inbound, body_has_delay, reserve, response_permit};
 use crate::admission::topic_of;
 use crate::overload::Busy;
@@ -21,30 +21,18 @@ use crate::session::buffer_pool::CHUNK_BYTES;
 use crate::session::connection::CloseReason;
 use crate::session::frame_memory::{FrameKind, FramePermit};
 use crate::session::response_queue::{Reservation, ReservedMemory, ResponsePermit};
-use crate::util::deadline::REQUEST_TIME;
+use crate::util::deadline::{Deadline, REQUEST_TIME};
 use crate::util::slowdown::RequestTimeout;
 
-/// How long a hold waits for memory. The rest of its client's timeout is for the gate and the disk.
-const MAX_WAIT: RequestTimeout = RequestTimeout::from_millis(1_800);
-/// The same while slow links hold the memory, because the hold probably needs time for one too.
-const SHORT_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
-/// A link is slow if a frame takes longer than this.
-const MAX_FAST_TRANSMISSION: RequestTimeout = RequestTimeout::from_millis(250);
-/// For this long after a wait in vain, a connection's holds do not wait.
-const NO_WAIT_PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
-/// After this long without progress, a frame gives up memory that others need. It is well below
-/// [`SHORT_WAIT`], so that they are not rejected first.
-const MAX_PAUSE: RequestTimeout = RequestTimeout::from_millis(250);
-const CHECK_INTERVAL: RequestTimeout = RequestTimeout::from_millis(100);
+/// The end of a hold's time is for the gate and the disk, so it cannot be spent waiting for memory.
+const TIME_TO_STORE: RequestTimeout = RequestTimeout::from_secs(1);
 
 /// A frame that has frame memory.
 struct LargeFrame {
     frame: PartialFrame,
     memory: FramePermit,
     /// `None` if the header is unreadable, or exceeds a read buffer.
-    preview: Option<Preview>,
-    /// When it first asked for memory.
-    asked_at: Instant,
+    detector: Option<HoldDetector>,
 }
 
 /// Why a large frame is not received to its end.
@@ -83,13 +71,12 @@ impl Inbound<'_> {
         let (session, len) = (self.session, frame.prefix.frame_len());
         let paused_at = Instant::now();
         let permit = response_permit(session).await;
-        let asked_at = Instant::now();
-        let mut preview = frame.header().and_then(|it| Preview::new(frame.prefix.serialize, it));
-        let is_hold =
-            preview.as_mut().is_some_and(|it| it.shows_hold(frame.body(), &session.context));
-        let memory = match preview.as_ref().map(|it| &it.request) {
+        let mut detector =
+            frame.header().and_then(|it| HoldDetector::new(frame.prefix.serialize, it));
+        let is_hold = detector.as_mut().is_some_and(|it| it.detect(frame.body(), &session.context));
+        let memory = match detector.as_ref().map(|it| &it.request) {
             Some(send) if is_hold && !send.is_oneway() => {
-                match self.take_for_hold(send, len, asked_at).await {
+                match self.take_for_hold(send, &frame).await {
                     Some(memory) => memory,
                     None => return self.reject_frame(send, frame, permit).await,
                 }
@@ -101,9 +88,9 @@ impl Inbound<'_> {
             }
         };
         frame.exclude_wait_since(paused_at);
-        let mut large = LargeFrame { frame, memory, preview, asked_at };
+        let mut large = LargeFrame { frame, memory, detector };
         let received = self.receive_large_frame(&mut large).await;
-        let LargeFrame { frame, memory, preview, .. } = large;
+        let LargeFrame { frame, memory, detector } = large;
         match received {
             Ok(()) if frame.missing_len() > 0 => self.relay_frame(&frame).await,
             Ok(()) => {
@@ -111,8 +98,8 @@ impl Inbound<'_> {
                 self.finish_frame(frame, Some(Reservation { budget, permit })).await
             }
             Err(Interruption::NoMemory) => {
-                let Some(preview) = preview else { unreachable!("only a preview shows a hold") };
-                self.reject_frame(&preview.request, frame, permit).await
+                let Some(detector) = detector else { unreachable!("only a detector finds a hold") };
+                self.reject_frame(&detector.request, frame, permit).await
             }
             Err(Interruption::Close(reason)) => Err(reason),
         }
@@ -134,36 +121,36 @@ impl Inbound<'_> {
         self.receive(large, prefix.frame_len()).await
     }
 
-    /// A connection that has just waited in vain does not wait again. Otherwise the waits of its
-    /// pipeline would add up, and hold up its relayed requests.
-    async fn take_for_hold(
-        &mut self,
-        send: &Command,
-        len: usize,
-        asked_at: Instant,
-    ) -> Option<FramePermit> {
+    /// After a rejection, a connection does not wait again until that request's deadline. Otherwise
+    /// the waits of its pipeline would add up, and hold up its relayed requests.
+    async fn take_for_hold(&mut self, send: &Command, frame: &PartialFrame) -> Option<FramePermit> {
         let session = self.session;
         let memory = &session.shared.frame_memory;
-        let mut permit = pin!(memory.take(topic_of(send), FrameKind::Hold, len));
-        if self.waited_in_vain_at.is_some_and(|at| at.elapsed() < NO_WAIT_PERIOD.get()) {
+        let mut permit =
+            pin!(memory.take(topic_of(send), FrameKind::Hold, frame.prefix.frame_len()));
+        if self.rejected_hold_deadline.is_some_and(|it| !it.has_passed()) {
             return poll_immediate(permit).await;
         }
-        let mut check_at = asked_at + SHORT_WAIT.get();
+        let deadline = Deadline::from_arrival(frame.started_at);
+        let wait_limit = deadline.leaving(TIME_TO_STORE);
+        // By then, stalled senders have given up their memory.
+        let mut check_at = frame.started_at + 2 * MAX_PAUSE.get();
         loop {
-            if let Ok(permit) = timeout_at(check_at, permit.as_mut()).await {
+            if let Ok(permit) = timeout_at(wait_limit.cap(check_at), permit.as_mut()).await {
                 return Some(permit);
             }
-            if asked_at.elapsed() >= MAX_WAIT.get() || memory.is_held_by_slow_links() {
-                self.waited_in_vain_at = Some(Instant::now());
+            // Behind slow links, the hold probably needs its time for one too.
+            if wait_limit.has_passed() || memory.is_held_by_slow_links() {
+                self.rejected_hold_deadline = Some(deadline);
                 return None;
             }
-            check_at = Instant::now() + CHECK_INTERVAL.get();
+            check_at = Instant::now() + MAX_PAUSE.get();
         }
     }
 
     /// Receives the frame up to the length `end`.
     async fn receive(&mut self, large: &mut LargeFrame, end: usize) -> Result<(), Interruption> {
-        let mut check_at = Instant::now() + CHECK_INTERVAL.get();
+        let mut check_at = large.frame.next_check();
         while large.frame.bytes().len() < end {
             if large.frame.await_data(&mut self.client, Some(check_at)).await? {
                 let paused_at = Instant::now();
@@ -175,8 +162,8 @@ impl Inbound<'_> {
             }
             // After the read, so that a pause of the proxy does not look like one of the sender.
             if Instant::now() >= check_at && large.frame.bytes().len() < end {
-                check_at = Instant::now() + CHECK_INTERVAL.get();
-                if large.frame.transmission_time() > MAX_FAST_TRANSMISSION.get() {
+                check_at = large.frame.next_check();
+                if large.frame.transmission_time() >= MAX_PAUSE.get() {
                     large.memory.record_slow_link();
                 }
                 large.yield_if_stalled()?;
@@ -185,19 +172,19 @@ impl Inbound<'_> {
         Ok(())
     }
 
-    /// Moves a batch to the memory of holds once it shows a delay.
+    /// Moves a batch to the memory of holds once one of its messages has a delay.
     async fn reclassify_batch(&mut self, large: &mut LargeFrame) -> Result<(), Interruption> {
         if large.memory.kind() == FrameKind::Other
-            && let Some(preview) = &mut large.preview
-            && preview.is_batch()
-            && !preview.request.is_oneway()
-            && preview.shows_hold(large.frame.body(), &self.session.context)
+            && let Some(detector) = &mut large.detector
+            && detector.is_batch()
+            && !detector.request.is_oneway()
+            && detector.detect(large.frame.body(), &self.session.context)
         {
-            let (len, paused_at) = (large.frame.prefix.frame_len(), Instant::now());
+            let paused_at = Instant::now();
             if large.frame.deadline().has_passed() {
                 return Err(Interruption::NoMemory);
             }
-            let memory = self.take_for_hold(&preview.request, len, large.asked_at).await;
+            let memory = self.take_for_hold(&detector.request, &large.frame).await;
             large.memory = memory.ok_or(Interruption::NoMemory)?;
             large.frame.exclude_wait_since(paused_at);
         }

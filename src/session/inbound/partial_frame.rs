@@ -18,13 +18,13 @@ use crate::util::slowdown::RequestTimeout;
 const PROGRESS_BYTES: usize = 16 * 1024;
 /// A connection is closed when its frame has made no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A shorter wait is not what makes a request late.
-const MIN_WAIT: RequestTimeout = RequestTimeout::from_millis(50);
+/// A shorter pause is normal, of a sender or of the proxy. It covers one TCP retransmission.
+pub(super) const MAX_PAUSE: RequestTimeout = RequestTimeout::from_millis(250);
 
 pub(super) struct PartialFrame {
     pub(super) prefix: Prefix,
     bytes: Vec<u8>,
-    started_at: Instant,
+    pub(super) started_at: Instant,
     /// For how long the proxy has kept the sender waiting.
     waited: Duration,
     progressed_at: Instant,
@@ -83,6 +83,12 @@ impl PartialFrame {
         self.progressed_at.elapsed()
     }
 
+    /// When the sender will have paused for too long, or else when to look at it again.
+    pub(super) fn next_check(&self) -> Instant {
+        let (paused_at, now) = (self.progressed_at + MAX_PAUSE.get(), Instant::now());
+        if paused_at > now { paused_at } else { now + MAX_PAUSE.get() }
+    }
+
     /// The time since `start` was the proxy's, and does not count against the sender.
     pub(super) fn exclude_wait_since(&mut self, start: Instant) {
         let wait = start.elapsed();
@@ -98,7 +104,8 @@ impl PartialFrame {
     /// client may have a long timeout. So the transmission counts only if the proxy has added a
     /// wait, without which a client with the default timeout could have succeeded.
     pub(super) fn deadline(&self) -> Deadline {
-        let counts = self.waited >= MIN_WAIT.get() && self.transmission_time() < REQUEST_TIME.get();
+        let counts =
+            self.waited >= MAX_PAUSE.get() && self.transmission_time() < REQUEST_TIME.get();
         Deadline::from_arrival(if counts { self.started_at } else { Instant::now() })
     }
 

@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use futures_util::FutureExt;
 use test_support::{FrozenTime, spin_until};
 
 use super::*;
 use crate::remoting::batch::put_entry;
-use crate::session::frame_memory::FrameKind;
+use crate::session::frame_memory::{FrameKind, FramePermit};
 use crate::util::slowdown::RequestTimeout;
 
 const BODY_BYTES: usize = 4_000_000;
@@ -121,6 +122,16 @@ impl Test {
         self.await_load(ROOM * frame.len(), count - ROOM).await;
     }
 
+    /// Takes the topic's memory, as holds of this length do while they are being stored.
+    async fn occupy(&self, len: usize) -> Vec<FramePermit> {
+        let mut permits = Vec::new();
+        for _ in 0..ROOM {
+            permits
+                .push(self.harness.shared.frame_memory.take(b"topic", FrameKind::Hold, len).await);
+        }
+        permits
+    }
+
     /// The relayed sends also let the sessions read what was written, and see the new time.
     async fn step(&mut self) {
         self.other.expect_relayed(plain_send(1, b"before")).await;
@@ -192,6 +203,52 @@ async fn sixty_slow_sends_are_stored_in_time_or_rejected_and_others_go_on() {
     }
     test.await_load(0, 0).await;
     assert!(test.harness.holds.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_over_sixty_topics_spares_a_quiet_one() {
+    let mut test = Test::new(1).await;
+    let memory = Arc::clone(&test.harness.shared.frame_memory);
+    let frame = large_send().encode();
+    let topics = Vec::from_iter((1..60).map(|it| format!("topic{it}")));
+    let mut in_transit = Vec::new();
+    for _ in 0..3 {
+        in_transit.clear();
+        for topic in topics.iter().map(String::as_str).chain(["topic"]) {
+            let permit = memory.take(topic.as_bytes(), FrameKind::Hold, frame.len());
+            in_transit.extend(permit.now_or_never());
+        }
+    }
+    in_transit.iter_mut().for_each(FramePermit::record_slow_link);
+    test.write(0..1, &frame);
+    test.await_load(in_transit.len() * frame.len(), 1).await;
+
+    test.expect_others_to_go_on().await;
+    for _ in 0..6 {
+        test.step().await;
+    }
+    test.producers[0].expect_rejection().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_waits_of_a_pipeline_do_not_add_up() {
+    let mut test = Test::new(1).await;
+    let frame = large_send().encode();
+    let _being_stored = test.occupy(frame.len()).await;
+    test.write(0..1, &[&frame[..], &frame[..]].concat().into());
+    test.await_load(ROOM * frame.len(), 1).await;
+    for _ in 0..19 {
+        test.step().await;
+    }
+    for _ in 0..2 {
+        test.producers[0].expect_rejection().await;
+    }
+
+    for _ in 0..10 {
+        test.step().await;
+    }
+    test.write(0..1, &frame);
+    test.await_load(ROOM * frame.len(), 1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -315,11 +372,7 @@ async fn a_hold_waits_longer_for_the_store_than_for_slow_links() {
     for (steps, is_stored) in [(12, true), (22, false)] {
         let mut test = Test::new(1).await;
         let frame = large_send().encode();
-        let memory = Arc::clone(&test.harness.shared.frame_memory);
-        let mut being_stored = Vec::new();
-        for _ in 0..ROOM {
-            being_stored.push(memory.take(b"topic", FrameKind::Hold, frame.len()).await);
-        }
+        let being_stored = test.occupy(frame.len()).await;
         test.write(0..1, &frame);
         test.await_load(ROOM * frame.len(), 1).await;
         for _ in 0..steps {

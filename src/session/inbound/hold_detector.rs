@@ -12,14 +12,14 @@ use crate::remoting::scan::body_names_a_delay;
 use crate::remoting::send::Send;
 use crate::session::context::RequestContext;
 
-pub(super) struct Preview {
+pub(super) struct HoldDetector {
     /// The request, without its real body.
     pub(super) request: Command,
     /// The length of the batch entries that have been examined.
     examined: usize,
 }
 
-impl Preview {
+impl HoldDetector {
     /// `None` if the header is unreadable.
     pub(super) fn new(serialize: SerializeType, header: &[u8]) -> Option<Self> {
         let header = Header::decode(serialize, header).ok()?;
@@ -30,9 +30,9 @@ impl Preview {
         Send::of(&self.request.header).is_some_and(|it| it.is_batch())
     }
 
-    /// `body` is the part that has been received. A batch shows it only with the properties of a
-    /// delayed message, which follow that message's body.
-    pub(super) fn shows_hold(&mut self, body: &[u8], context: &RequestContext) -> bool {
+    /// Whether the frame is known to be a hold. `body` is the part that has been received. A batch
+    /// needs the properties of a delayed message for that, which follow the message's body.
+    pub(super) fn detect(&mut self, body: &[u8], context: &RequestContext) -> bool {
         if self.request.is_response()
             || context.admission.scope(topic_of(&self.request)) != HoldScope::Held
         {
