@@ -8,12 +8,11 @@ use tokio::time::Instant;
 
 use super::classify::Intent;
 use super::context::RequestContext;
-use super::handler::{ClassifiedRequest, Forward};
+use super::handler::{AdmissionDecision, ClassifiedRequest};
 use super::late_sends::SendTime;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
 use crate::intercept::schedule::may_have_cancel;
-use crate::metrics::why;
 use crate::overload::{Busy, GatePermit, RequestKind, WaitingRequest, cost_of};
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
@@ -94,22 +93,19 @@ impl RequestContext {
         if self.fence.is_fenced() || self.shared.parts.stopping.stage() == Stage::Cut {
             result = Err(Busy::Stalled);
         }
-        match result {
-            Ok(permit) => classified.reservation.permit.attach(permit),
-            Err(_) if matches!(classified.intent, Intent::HoldForOrder(_)) => {
-                self.count_relayed(why::PAST);
-                let ClassifiedRequest { request, reservation, .. } = *classified;
-                return self.forward_later((Forward::Unchanged, request, reservation));
+        let forwarded = match result {
+            Ok(permit) => {
+                classified.reservation.permit.attach(permit);
+                if let Some(time) = &mut classified.send_time {
+                    time.exclude_wait_since(queued_at);
+                }
+                self.start(classified)
             }
             Err(busy) => {
-                let rejection = self.rejection(busy);
-                return self.reject(&classified.request, &rejection, classified.reservation);
+                self.execute(AdmissionDecision { classified, result: Err(self.rejection(busy)) })
             }
-        }
-        if let Some(time) = &mut classified.send_time {
-            time.exclude_wait_since(queued_at);
-        }
-        if let Some(forwarded) = self.start(classified) {
+        };
+        if let Some(forwarded) = forwarded {
             self.forward_later(forwarded);
         }
     }

@@ -69,10 +69,10 @@ impl ClassifiedRequest {
 }
 
 /// A request that has passed through admission.
-struct AdmissionDecision {
-    classified: Box<ClassifiedRequest>,
+pub(super) struct AdmissionDecision {
+    pub(super) classified: Box<ClassifiedRequest>,
     /// `Ok(None)`: relay the request to the broker instead.
-    result: Result<Option<Admitted>, Rejection>,
+    pub(super) result: Result<Option<Admitted>, Rejection>,
 }
 
 impl AdmissionDecision {
@@ -277,10 +277,6 @@ impl RequestContext {
             journal.serve_cluster_of(&self.port.broker.name);
         }
         match result {
-            Err(_) if matches!(intent, Intent::HoldForOrder(_)) => {
-                self.count_relayed(why::PAST);
-                Ok(None)
-            }
             Ok(admitted) if is_hold => {
                 self.await_journal(request, deadline).await.map(|()| Some(admitted))
             }
@@ -358,22 +354,20 @@ impl RequestContext {
     }
 
     /// Acts on a decision. Hands the request back if it goes to the broker.
-    fn execute(
+    pub(super) fn execute(
         self: &Arc<Self>,
         AdmissionDecision { classified, mut result }: AdmissionDecision,
     ) -> Option<Forwarded> {
         if !matches!(result, Ok(None)) && classified.start_deadline().has_passed() {
-            result = if matches!(classified.intent, Intent::HoldForOrder(_)) {
-                self.count_relayed(why::PAST);
-                Ok(None)
-            } else {
-                result.and_then(|_| {
-                    Err(Rejection::unavailable(format!("{TOO_LATE}{NOTHING_STORED}")))
-                })
-            };
+            result = result
+                .and_then(|_| Err(Rejection::unavailable(format!("{TOO_LATE}{NOTHING_STORED}"))));
         }
         let ClassifiedRequest { request, intent, deadline, reservation, .. } = *classified;
         match (result, intent) {
+            (Err(_), Intent::HoldForOrder(_)) => {
+                self.count_relayed(why::PAST);
+                return Some((Forward::Unchanged, request, reservation));
+            }
             (Err(rejection), _) => self.reject(&request, &rejection, reservation),
             (Ok(None), _) | (Ok(Some(_)), Intent::AwaitLevels { .. }) => {
                 return Some((Forward::Unchanged, request, reservation));
