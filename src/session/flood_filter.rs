@@ -46,7 +46,7 @@ pub(super) struct FloodFilter<'a> {
     must_wait: bool,
     /// The buffer for [`RawSend::parse`].
     properties: Vec<u8>,
-    /// Made from the first rejected send that has one.
+    /// Made from the first plain hold that has one.
     pattern: Option<HoldPattern>,
     /// The topic of the last hold that had to wait, which the next one probably shares.
     waiting_topic: Bytes,
@@ -102,7 +102,7 @@ impl<'a> FloodFilter<'a> {
         let decision = RawSend::parse(frame, &mut properties).and_then(|send| {
             let hold = PlainHold::of(&send, self.arrival, &self.policy)?;
             let decision = self.decide_on(&RawHold::new(&send, hold))?;
-            if self.pattern.is_none() && matches!(decision, RawDecision::Rejected) {
+            if self.pattern.is_none() {
                 self.pattern = HoldPattern::new(frame, &send, hold);
             }
             Some(decision)
@@ -111,7 +111,7 @@ impl<'a> FloodFilter<'a> {
         decision
     }
 
-    /// Like [`Self::decide`], but much quicker, and only for a frame that resembles a rejected one.
+    /// Like [`Self::decide`], but much quicker, and only for a frame that resembles an earlier one.
     pub(super) fn decide_by_pattern(&mut self, frame: &[u8]) -> Option<RawDecision> {
         let send = self.pattern.as_ref()?.recognize(frame, self.arrival, &self.policy)?;
         self.decide_on(&send)
