@@ -49,8 +49,10 @@ const ALLOWANCE: usize = 256;
 const SET_ASIDE_FACTOR: usize = 20;
 /// How often the waiting requests are checked for their deadlines.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Other tasks run between groups of this many rejections and this much admitted work.
+/// Other tasks run between groups of this much admitted work.
 const MAX_GROUP: usize = 64;
+/// A group also has up to this many rejections, which take about as long.
+const MAX_GROUP_REJECTIONS: usize = 8 * MAX_GROUP;
 
 /// The work that a request causes, in units of one small message.
 pub(crate) fn cost_of(messages: usize, bytes: usize) -> usize {
@@ -148,7 +150,8 @@ impl RequestGate {
         })
     }
 
-    /// Whether a topic may be overloaded. Otherwise [`Self::rejects_holds`] can be skipped.
+    /// Whether a topic may be overloaded. Otherwise [`Self::rejects_holds`] can be left to
+    /// [`Self::enqueue`].
     pub(crate) fn may_reject(&self) -> bool {
         self.state.lock().queue.is_overloaded()
     }
@@ -291,7 +294,8 @@ impl RequestGate {
             state.is_serving = false;
             return false;
         }
-        let (busy, rejected) = (state.cause_of_rejection(now), state.overdue.len().min(MAX_GROUP));
+        let (busy, rejected) =
+            (state.cause_of_rejection(now), state.overdue.len().min(MAX_GROUP_REJECTIONS));
         group.extend(state.overdue.drain(..rejected).map(|queued| (queued, Err(busy))));
         let mut admitted_cost = 0;
         while admitted_cost < MAX_GROUP
@@ -384,7 +388,9 @@ impl State {
         // A short queue also rejects bursts, so it would keep a slight overload from ending.
         let is_heavy_flood = 2 * self.queue.recent_rejections() > self.progress.recent_work();
         let short_queue = is_heavy_flood.then(|| 2 * self.limit.get());
-        self.queue.rejects_hold(topic, age, short_queue, now).then(|| self.cause_of_rejection(now))
+        let steady_since = self.progress.steady_since(now);
+        let is_rejected = self.queue.rejects_hold(topic, age, short_queue, steady_since, now);
+        is_rejected.then(|| self.cause_of_rejection(now))
     }
 
     fn cause_of_rejection(&self, now: Instant) -> Busy {

@@ -75,6 +75,8 @@ struct Topic<T> {
     requests: VecDeque<Queued<T>>,
     waiting_cost: usize,
     waiting_bytes: usize,
+    /// How many of the requests have a deadline that ends their wait before [`MAX_HOLD_WAIT`].
+    short_waits: usize,
     /// Of the requests that have started after waiting.
     running_cost: usize,
     /// In this period and in the last. A topic that has any is *overloaded*.
@@ -128,7 +130,7 @@ impl<T> FairQueue<T> {
         self.totals.by_load.is_empty()
     }
 
-    /// Whether the queue is full or a topic is overloaded. Otherwise no hold is rejected at once.
+    /// Whether the queue is full or a topic is overloaded.
     pub(super) fn is_overloaded(&self) -> bool {
         self.is_full() || self.totals.rejections > 0
     }
@@ -146,11 +148,14 @@ impl<T> FairQueue<T> {
     ///
     /// An overloaded topic's queue is kept short, so that it drains soon after the flood. If
     /// `short_queue` is given, the topics that are not quiet share that much waiting cost.
+    /// Any other topic's hold is rejected if it would wait in vain. A rate from before `steady_since`
+    /// is too low to tell.
     pub(super) fn rejects_hold(
         &self,
         key: TopicKey,
         age: Duration,
         short_queue: Option<usize>,
+        steady_since: Instant,
         now: Instant,
     ) -> bool {
         // A slow link or a clock step also makes holds late, so their age alone proves no overload.
@@ -158,11 +163,17 @@ impl<T> FairQueue<T> {
             return false;
         };
         let max_wait = MAX_HOLD_WAIT.get();
-        let is_behind = || age > max_wait || topic.takes_longer_than(max_wait / 2, now);
         let is_overloaded = topic.recent_rejections() > 0;
+        let is_behind = || match is_overloaded {
+            true => age > max_wait || topic.takes_longer_than(max_wait / 2, now),
+            false => {
+                topic.service.as_ref().is_some_and(|it| it.since >= steady_since)
+                    && topic.takes_longer_than(max_wait, now)
+            }
+        };
         let has_its_share = |cost| topic.waiting_cost * self.totals.by_load.len() >= cost;
         let is_full = self.is_full() || (is_overloaded && short_queue.is_some_and(has_its_share));
-        (is_full && !self.totals.is_quiet(topic.load())) || (is_overloaded && is_behind())
+        (is_full && !self.totals.is_quiet(topic.load())) || is_behind()
     }
 
     pub(super) fn push(
@@ -176,10 +187,8 @@ impl<T> FairQueue<T> {
             self.end_turns();
         }
         let is_new = self.update(key, |topic| {
-            topic.waiting_cost += request.cost;
-            topic.waiting_bytes += request.bytes;
             let expiry = request.expiry(now);
-            topic.requests.push_back(Queued { request, payload, since: now, expiry });
+            topic.push(Queued { request, payload, since: now, expiry });
             let is_new = topic.service.is_none();
             topic.service.get_or_insert(Service { since: now, served_cost: 0, debt: 0 });
             is_new
@@ -220,9 +229,10 @@ impl<T> FairQueue<T> {
     /// Removes the requests that have waited for too long.
     pub(super) fn move_overdue(&mut self, overdue: &mut VecDeque<Queued<T>>, now: Instant) {
         for (key, topic) in &mut self.topics {
-            if topic.requests.iter().any(|it| it.is_overdue(now)) {
+            let candidates = topic.may_be_overdue(now);
+            if candidates > 0 {
                 self.totals.remove(*key, topic);
-                topic.move_overdue(overdue, now);
+                topic.move_overdue(candidates, overdue, now);
                 self.totals.add(*key, topic);
             }
         }
@@ -280,6 +290,10 @@ impl<T> Queued<T> {
     fn is_overdue(&self, now: Instant) -> bool {
         self.expiry.is_some_and(|expiry| now >= expiry)
     }
+
+    fn has_short_wait(&self) -> bool {
+        self.expiry.is_some_and(|expiry| expiry < self.since + MAX_HOLD_WAIT.get())
+    }
 }
 
 impl<T> Topic<T> {
@@ -288,6 +302,7 @@ impl<T> Topic<T> {
             requests: VecDeque::new(),
             waiting_cost: 0,
             waiting_bytes: 0,
+            short_waits: 0,
             running_cost: 0,
             rejections: [0; 2],
             service: None,
@@ -311,8 +326,16 @@ impl<T> Topic<T> {
         elapsed >= MIN_RATE_PERIOD.get() && self.waiting_cost as f64 > rate * time.as_secs_f64()
     }
 
+    fn push(&mut self, queued: Queued<T>) {
+        self.waiting_cost += queued.request.cost;
+        self.waiting_bytes += queued.request.bytes;
+        self.short_waits += usize::from(queued.has_short_wait());
+        self.requests.push_back(queued);
+    }
+
     fn start_oldest(&mut self) -> Option<Queued<T>> {
-        let queued = self.remove(0)?;
+        let queued = self.requests.pop_front()?;
+        self.end_wait(&queued);
         let cost = queued.request.cost;
         self.running_cost += cost;
         if let Some(service) = &mut self.service {
@@ -322,26 +345,33 @@ impl<T> Topic<T> {
         Some(queued)
     }
 
-    fn move_overdue(&mut self, overdue: &mut VecDeque<Queued<T>>, now: Instant) {
-        let mut at = 0;
-        while let Some(queued) = self.requests.get(at) {
-            if queued.is_overdue(now) {
-                // One that arrived just before its deadline proves no overload.
-                if now.duration_since(queued.since) >= MAX_HOLD_WAIT.get() / 2 {
-                    self.rejections[0] += 1;
-                }
-                overdue.extend(self.remove(at));
-            } else {
-                at += 1;
-            }
+    /// How many requests at the front must be checked.
+    fn may_be_overdue(&self, now: Instant) -> usize {
+        match self.short_waits {
+            0 => self.requests.partition_point(|it| it.since + MAX_HOLD_WAIT.get() <= now),
+            _ => self.requests.len(),
         }
     }
 
-    fn remove(&mut self, at: usize) -> Option<Queued<T>> {
-        let queued = self.requests.remove(at)?;
+    /// Moves no request behind the `candidates`, because a flood has tens of thousands there.
+    fn move_overdue(&mut self, candidates: usize, overdue: &mut VecDeque<Queued<T>>, now: Instant) {
+        let (expired, kept): (Vec<_>, Vec<_>) =
+            self.requests.drain(..candidates).partition(|it| it.is_overdue(now));
+        kept.into_iter().rev().for_each(|it| self.requests.push_front(it));
+        for queued in expired {
+            self.end_wait(&queued);
+            // One that arrived just before its deadline proves no overload.
+            if now.duration_since(queued.since) >= MAX_HOLD_WAIT.get() / 2 {
+                self.rejections[0] += 1;
+            }
+            overdue.push_back(queued);
+        }
+    }
+
+    fn end_wait(&mut self, queued: &Queued<T>) {
         self.waiting_cost -= queued.request.cost;
         self.waiting_bytes -= queued.request.bytes;
-        Some(queued)
+        self.short_waits -= usize::from(queued.has_short_wait());
     }
 }
 

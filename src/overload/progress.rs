@@ -71,6 +71,12 @@ impl Progress {
         now.duration_since(self.progressed_at) > MAX_LATENCY.get()
     }
 
+    /// Since when requests have finished without a pause.
+    pub(super) fn steady_since(&self, now: Instant) -> Instant {
+        let is_paused = now.duration_since(self.progressed_at) >= MIN_PAUSE.get();
+        if is_paused { now } else { self.last_pause_end }
+    }
+
     pub(super) fn on_end_of_idle(&mut self, now: Instant) {
         self.progressed_at = now;
     }

@@ -151,12 +151,12 @@ async fn other_tasks_run_between_groups() {
     let batch = || WaitingRequest { cost: MAX_GROUP / 2, ..request("batches", Hold) };
     let expired = || WaitingRequest { deadline: Some(Instant::now()), ..request("late", Hold) };
     (0..4).for_each(|_| _ = test.enqueue(batch()));
-    (0..2 * MAX_GROUP).for_each(|_| _ = test.enqueue(expired()));
+    (0..2 * MAX_GROUP_REJECTIONS).for_each(|_| _ = test.enqueue(expired()));
     let mut group = Vec::new();
     test.gate.take_group(&mut group);
     let admitted = group.iter().filter(|it| it.1.is_ok()).count();
-    assert_eq!((admitted, group.len() - admitted), (2, MAX_GROUP));
-    assert_eq!(test.take_outcomes().await.len(), 2 + MAX_GROUP);
+    assert_eq!((admitted, group.len() - admitted), (2, MAX_GROUP_REJECTIONS));
+    assert_eq!(test.take_outcomes().await.len(), 2 + MAX_GROUP_REJECTIONS);
 }
 
 #[tokio::test(start_paused = true)]

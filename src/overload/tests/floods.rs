@@ -70,6 +70,13 @@ async fn a_heavy_flood_has_a_short_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_flood_is_rejected_before_its_first_requests_have_expired() {
+    let mut model = model(QUICK, Pipeline { latency: 2, capacity: 2.0 }, 0).await;
+    let [onset] = model.run(600, [flood(8.0)]).await;
+    assert!(onset.rejected > 1_000, "{}", onset.rejected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_batches_is_rejected_without_waiting() {
     let mut model = Model::new(Pipeline { latency: 2, capacity: 2.0 }, 0);
     let batches = Load { cost: 20, ..flood(0.4) };
