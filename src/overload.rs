@@ -157,7 +157,7 @@ impl RequestGate {
     }
 
     /// Why [`Self::enqueue`] would reject a hold of this age at once, if it would. Ask before any
-    /// costly preparation, because most of a flood ends here. Then call [`Self::count_rejections`].
+    /// costly preparation, because most of a flood ends here. Then call [`Self::mark_overloaded`].
     pub(crate) fn rejects_holds(&self, topic: &[u8], age: Duration) -> Option<Busy> {
         let (state, now) = self.lock();
         state.rejects_hold(TopicKey::of(topic), age, now)
@@ -189,7 +189,7 @@ impl RequestGate {
             && let Some(busy) = state.rejects_hold(topic, request.age.unwrap_or_default(), now)
         {
             drop(state);
-            self.count_rejections(&request.topic, &request.client, busy, 1);
+            self.mark_overloaded(&request.topic, &request.client, busy, 1);
             return resume(Err(busy));
         }
         if let Some(deadline) = request.deadline {
@@ -229,13 +229,13 @@ impl RequestGate {
         let (state, now) = self.lock();
         let busy = state.cause_of_rejection(now);
         drop(state);
-        self.count_rejections(topic, client, busy, 1);
+        self.mark_overloaded(topic, client, busy, 1);
         busy
     }
 
     /// Reports the rejections that [`Self::rejects_holds`] has decided. Their topic stays overloaded.
-    pub(crate) fn count_rejections(&self, topic: &[u8], client: &str, busy: Busy, count: u64) {
-        self.lock().0.queue.record_rejections(TopicKey::of(topic), count as usize);
+    pub(crate) fn mark_overloaded(&self, topic: &[u8], client: &str, busy: Busy, count: u64) {
+        self.lock().0.queue.add_rejections(TopicKey::of(topic), count as usize);
         self.report_rejections(topic, client, busy, count);
     }
 

@@ -99,7 +99,7 @@ mod tests {
         let descriptors = DescriptorBudget::default();
         descriptors.set_shares(Shares { admin_connections: 100, ..Shares::default() });
         let gate = AdminGate::new(RequestGate::new(Metrics::new().gate), descriptors);
-        gate.gate.count_rejections(b"flood", "10.0.0.1", Busy::Overloaded, 100);
+        gate.gate.mark_overloaded(b"flood", "10.0.0.1", Busy::Overloaded, 100);
         let fill = |topic: &[u8]| Vec::from_iter(std::iter::from_fn(|| gate.start_waiting(topic)));
         let (flood, other) = (fill(b"flood"), fill(b"other"));
         assert_eq!([flood.len(), other.len()], [50, 25]);

@@ -243,7 +243,7 @@ impl<T> FairQueue<T> {
         self.update(key, |topic| topic.running_cost -= cost);
     }
 
-    pub(super) fn record_rejections(&mut self, key: TopicKey, count: usize) {
+    pub(super) fn add_rejections(&mut self, key: TopicKey, count: usize) {
         self.update(key, |topic| topic.rejections[0] += count);
     }
 

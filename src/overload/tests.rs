@@ -240,7 +240,7 @@ async fn a_late_hold_is_rejected_only_if_it_would_wait_at_an_overloaded_topic() 
 async fn an_overload_is_forgotten_after_two_periods() {
     let gate = Test::new().gate;
     for (periods, is_overloaded) in [(&[1][..], true), (&[1, 1], false), (&[2], false)] {
-        gate.count_rejections(b"flood", "10.0.0.1", Busy::Overloaded, 100);
+        gate.mark_overloaded(b"flood", "10.0.0.1", Busy::Overloaded, 100);
         for periods in periods {
             advance(*periods * REJECTION_PERIOD.get()).await;
             drop(gate.try_enter(1));

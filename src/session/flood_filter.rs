@@ -199,7 +199,7 @@ impl<'a> RejectionBatch<'a> {
         let (context, count) = (self.context, std::mem::take(&mut self.uncounted));
         if count > 0 {
             let gate = &context.shared.request_gate;
-            gate.count_rejections(&self.topic, &context.client_ip, self.busy, count);
+            gate.mark_overloaded(&self.topic, &context.client_ip, self.busy, count);
         }
     }
 }

@@ -29,7 +29,7 @@ impl RequestContext {
         }
         let age = self.send_time(send, arrival).map_or(Duration::ZERO, |it| age_of(it, arrival));
         let Some(busy) = gate.rejects_holds(topic, age) else { return Ok(()) };
-        gate.count_rejections(topic, &self.client_ip, busy, 1);
+        gate.mark_overloaded(topic, &self.client_ip, busy, 1);
         Err(self.rejection(busy))
     }
 
