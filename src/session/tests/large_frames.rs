@@ -122,12 +122,11 @@ impl Test {
         self.await_load(ROOM * frame.len(), count - ROOM).await;
     }
 
-    /// Takes the topic's memory, as holds of this length do while they are being stored.
-    async fn occupy(&self, len: usize) -> Vec<FramePermit> {
+    /// Takes the topic's memory, as frames do while they are being stored or relayed.
+    async fn occupy(&self, kind: FrameKind, len: usize) -> Vec<FramePermit> {
         let mut permits = Vec::new();
         for _ in 0..ROOM {
-            permits
-                .push(self.harness.shared.frame_memory.take(b"topic", FrameKind::Hold, len).await);
+            permits.push(self.harness.shared.frame_memory.take(b"topic", kind, len).await);
         }
         permits
     }
@@ -234,7 +233,7 @@ async fn a_flood_over_sixty_topics_spares_a_quiet_one() {
 async fn the_waits_of_a_pipeline_do_not_add_up() {
     let mut test = Test::new(1).await;
     let frame = large_send().encode();
-    let _being_stored = test.occupy(frame.len()).await;
+    let _being_stored = test.occupy(FrameKind::Hold, frame.len()).await;
     test.write(0..1, &[&frame[..], &frame[..]].concat().into());
     test.await_load(ROOM * frame.len(), 1).await;
     for _ in 0..19 {
@@ -368,11 +367,26 @@ async fn a_batch_that_shows_its_delay_after_a_wait_is_held() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_batch_that_shows_its_delay_after_its_deadline_is_rejected() {
+    let mut test = Test::new(1).await;
+    let frame = batch(4, BODY_BYTES, DELAY);
+    let being_relayed = test.occupy(FrameKind::Other, frame.len()).await;
+    test.write(0..1, &frame.slice(..frame.len() / 2));
+    test.await_load(ROOM * frame.len(), 1).await;
+    for _ in 0..29 {
+        test.step().await;
+    }
+    drop(being_relayed);
+    test.await_load(0, 0).await;
+    test.producers[0].expect_rejection().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_hold_waits_longer_for_the_store_than_for_slow_links() {
     for (steps, is_stored) in [(12, true), (22, false)] {
         let mut test = Test::new(1).await;
         let frame = large_send().encode();
-        let being_stored = test.occupy(frame.len()).await;
+        let being_stored = test.occupy(FrameKind::Hold, frame.len()).await;
         test.write(0..1, &frame);
         test.await_load(ROOM * frame.len(), 1).await;
         for _ in 0..steps {
