@@ -148,8 +148,8 @@ impl<T> FairQueue<T> {
     ///
     /// An overloaded topic's queue is kept short, so that it drains soon after the flood. If
     /// `short_queue` is given, the topics that are not quiet share that much waiting cost.
-    /// Any other topic's hold is rejected if it would wait in vain. A rate from before `steady_since`
-    /// is too low to tell.
+    /// Any other topic's hold is rejected if it would wait in vain. A quiet topic's rate is too
+    /// low to tell, and so is one from before `steady_since`.
     pub(super) fn rejects_hold(
         &self,
         key: TopicKey,
@@ -167,7 +167,8 @@ impl<T> FairQueue<T> {
         let is_behind = || match is_overloaded {
             true => age > max_wait || topic.takes_longer_than(max_wait / 2, now),
             false => {
-                topic.service.as_ref().is_some_and(|it| it.since >= steady_since)
+                !self.totals.is_quiet(topic.load())
+                    && topic.service.as_ref().is_some_and(|it| it.since >= steady_since)
                     && topic.takes_longer_than(max_wait, now)
             }
         };

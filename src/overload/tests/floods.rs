@@ -77,6 +77,18 @@ async fn a_flood_is_rejected_before_its_first_requests_have_expired() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_quiet_topic_is_not_judged_by_the_little_that_it_has_sent() {
+    let mut model = Model::new(Pipeline { latency: 2, capacity: 2.0 }, 0);
+    let excess = Load { topics: 100, ..flood(8.0) };
+    let batches = |rate| Load { cost: 20, ..quiet(rate) };
+    model.run(2_000, [excess]).await;
+    model.run(1, [excess, batches(1.0)]).await;
+    model.run(800, [excess]).await;
+    let [_, burst] = model.run(1, [excess, batches(3.0)]).await;
+    assert_eq!(burst.rejected, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_batches_is_rejected_without_waiting() {
     let mut model = Model::new(Pipeline { latency: 2, capacity: 2.0 }, 0);
     let batches = Load { cost: 20, ..flood(0.4) };
