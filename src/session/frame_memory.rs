@@ -166,7 +166,7 @@ impl FramePermit {
         let state = self.memory.0.lock();
         let own_bytes = state.usage(self.share).bytes;
         state.candidates().any(|(share, _, bytes)| {
-            let is_affected = share.kind == self.share.kind
+            let is_affected = share.pool() == self.share.pool()
                 || !state.is_fair(share, bytes, state.free_in_total());
             is_affected && state.usage(share).bytes <= own_bytes
         })

@@ -134,7 +134,7 @@ impl Inbound<'_> {
         let deadline = Deadline::from_arrival(frame.started_at);
         let wait_limit = deadline.leaving(TIME_TO_STORE);
         // By then, stalled senders have given up their memory.
-        let mut check_at = frame.started_at + 2 * MAX_PAUSE.get();
+        let mut check_at = Instant::now() + 2 * MAX_PAUSE.get();
         loop {
             if let Ok(permit) = timeout_at(wait_limit.cap(check_at), permit.as_mut()).await {
                 return Some(permit);

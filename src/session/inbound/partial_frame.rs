@@ -11,6 +11,7 @@ use super::check_client_read;
 use crate::net::stream::ReadSide;
 use crate::remoting::frame::{PREFIX_LEN, Prefix};
 use crate::session::connection::CloseReason;
+use crate::session::handler::WRITE_RESERVE;
 use crate::util::deadline::{Deadline, REQUEST_TIME};
 use crate::util::slowdown::RequestTimeout;
 
@@ -105,7 +106,7 @@ impl PartialFrame {
     /// wait, without which a client with the default timeout could have succeeded.
     pub(super) fn deadline(&self) -> Deadline {
         let counts =
-            self.waited >= MAX_PAUSE.get() && self.transmission_time() < REQUEST_TIME.get();
+            self.waited >= WRITE_RESERVE.get() && self.transmission_time() < REQUEST_TIME.get();
         Deadline::from_arrival(if counts { self.started_at } else { Instant::now() })
     }
 
