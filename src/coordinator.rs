@@ -278,7 +278,7 @@ impl<'a> Coordinator<'a> {
     /// Step 5. Pauses and returns true if another attempt may succeed.
     async fn should_repeat(&mut self) -> bool {
         self.deadline = self.deadline.or_from_now();
-        if !self.peers.may_repeat(self.deadline) {
+        if !self.peers.may_repeat(REPEAT_INTERVAL, self.deadline) {
             return false;
         }
         sleep(REPEAT_INTERVAL).await;

@@ -252,7 +252,6 @@ fn transfer_routes() -> Vec<Route> {
             .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)
             .returns_text(TEXT)
-            .bulk()
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::IMPORT_FILE, transfer::saved_file)
             .named("importFile", "take a stopping peer's file of saved messages")

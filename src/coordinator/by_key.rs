@@ -121,8 +121,7 @@ impl<'a> KeyedChange<'a> {
         let RoundAccess { rounds, token, fence } = *self.round.as_ref()?;
         let step = CancelStep::Key { topic: topic.clone(), key: key.clone() };
         let token = token.map(str::to_owned);
-        let round = rounds.join(step, actor.clone(), token, fence.clone(), peers.deadline());
-        round.await?.into_results(peers)
+        rounds.join(step, actor.clone(), token, fence.clone()).await?.into_results(peers)
     }
 }
 

@@ -101,11 +101,10 @@ impl CancelRounds {
         actor: Actor,
         token: Option<String>,
         fence: FenceToken,
-        deadline: Deadline,
     ) -> Option<RoundOutcome> {
         let (sender, outcome) = oneshot::channel();
         let reply: Reply = Box::new(|_, outcome| drop(sender.send(outcome)));
-        self.submit(step, actor, token, fence, deadline, reply);
+        self.submit(step, actor, token, fence, Deadline::NONE, reply);
         outcome.await.ok()
     }
 

@@ -21,7 +21,7 @@ use crate::peers::{Candidate, PeerJournal, ScopeSnapshot, Transport};
 
 const PEER: &str = "10.0.0.2:9878";
 /// When a request that began with its deadline makes its last attempt, if every peer responds.
-const LAST_ATTEMPT: Duration = Duration::from_millis(2_700);
+const LAST_ATTEMPT: Duration = Duration::from_millis(2_675);
 
 /// The peer's response to each request. `None`, or the end of the script, is silence.
 #[derive(Clone)]
@@ -246,7 +246,7 @@ async fn only_the_first_requests_wait_for_a_lost_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_handback_leaves_no_cancel_unconfirmed() {
-    for handback in [1_600, 2_200, 2_700].map(Duration::from_millis) {
+    for handback in [1_600, 2_200, 2_650].map(Duration::from_millis) {
         let group = Group::in_handback(handback);
         let cancel_after = async |delay: Duration| {
             sleep(delay).await;
@@ -272,6 +272,13 @@ async fn requests_stop_waiting_for_a_journal_that_gets_no_owner() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_unread_journal_gets_only_the_wait_of_a_fault() {
+    let (mut group, started) = (Group::new(vec![Some(nothing()); 200], &["b"]), Instant::now());
+    assert!(!group.change(nothing(), true).await.is_confirmed);
+    assert_eq!(started.elapsed(), Duration::from_millis(1_500));
+}
+
 /// Its attempts succeed from this time on.
 struct SucceedsAt(Instant);
 
@@ -283,7 +290,7 @@ impl RoundRequest for SucceedsAt {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_joins_rounds_until_its_deadline() {
-    for (handback, expected) in [(2_200, 2_200), (9_000, 2_700)] {
+    for (handback, expected) in [(2_200, 2_200), (9_000, 2_675)] {
         let (group, started) = (Group::in_handback(Duration::MAX), Instant::now());
         let mut request = SucceedsAt(started + Duration::from_millis(handback));
         // Some round has seen the handback.

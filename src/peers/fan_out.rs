@@ -98,8 +98,8 @@ impl FanOut {
     }
 
     /// Whether an owner has gone missing only recently, and there is time for another attempt.
-    pub(crate) fn may_repeat(&self, deadline: Deadline) -> bool {
-        self.peers.as_ref().is_some_and(|it| it.may_repeat(self.extent, deadline))
+    pub(crate) fn may_repeat(&self, pause: Duration, deadline: Deadline) -> bool {
+        self.peers.as_ref().is_some_and(|it| it.may_repeat(self.extent, pause, deadline))
     }
 
     /// Whether the peer with this store id has left the group for good.
@@ -214,7 +214,9 @@ impl FanOut {
             let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
             let absent =
                 missing.iter().cloned().chain(changing.cloned().map(Missing::Journal)).collect();
-            peers.handover_of(self.extent).observe(absent, self.exchange_started, since_boot());
+            let is_changing = self.scopes.iter().any(|it| !it.changing.is_empty());
+            let handover = peers.handover_of(self.extent);
+            handover.observe(absent, is_changing, self.exchange_started, since_boot());
         }
         missing.into_iter().collect()
     }

@@ -11,12 +11,12 @@ use super::{Extent, Missing, Peers};
 use crate::clock::since_boot;
 use crate::util::deadline::Deadline;
 
-/// The wait for a silent peer, which may have crashed. After a planned stop, its standby reports the
+/// The wait for a silent peer or an unread journal. After a planned stop, a standby reports the
 /// journal as changing owners well within this time.
-const SILENCE_WAIT: Duration = Duration::from_millis(1_500);
-/// The wait once a responding proxy reports a journal without an owner. It outlasts a request's
+const FAULT_WAIT: Duration = Duration::from_millis(1_500);
+/// The wait once a responding proxy reports that a journal changes owners. It outlasts a request's
 /// deadline, and is the time within which the usual latency must return after a takeover.
-const JOURNAL_WAIT: Duration = Duration::from_secs(3);
+const CHANGE_WAIT: Duration = Duration::from_secs(3);
 /// The time to leave for an attempt in which every peer responds.
 const ATTEMPT_TIME: Duration = Duration::from_millis(100);
 
@@ -33,9 +33,16 @@ struct Observed {
 
 impl Handover {
     /// `missing` has the silent peers and the journals that are changing owners, as found by an
-    /// exchange that has taken from `started` to `now`.
-    pub(super) fn observe(&self, missing: Vec<Missing>, started: Duration, now: Duration) {
-        let wait = if missing.iter().any(is_journal) { JOURNAL_WAIT } else { SILENCE_WAIT };
+    /// exchange that has taken from `started` to `now`. Without `is_changing`, its journals are only
+    /// unread, which is a fault.
+    pub(super) fn observe(
+        &self,
+        missing: Vec<Missing>,
+        is_changing: bool,
+        started: Duration,
+        now: Duration,
+    ) {
+        let wait = if is_changing { CHANGE_WAIT } else { FAULT_WAIT };
         match &mut *self.0.lock() {
             None if missing.is_empty() => {}
             // The period has ended. After a quick restart, the handback looks like the takeover, and
@@ -60,15 +67,20 @@ fn is_journal(missing: &Missing) -> bool {
 }
 
 impl Peers {
-    /// Whether a handover may be running, and another attempt would end before the deadline.
-    pub(super) fn may_repeat(&self, extent: Option<Extent>, deadline: Deadline) -> bool {
+    /// Whether a handover may be running, and an attempt after `pause` would end before the deadline.
+    pub(super) fn may_repeat(
+        &self,
+        extent: Option<Extent>,
+        pause: Duration,
+        deadline: Deadline,
+    ) -> bool {
         let handover = self.handover_of(extent);
         let attempt_time = match handover.has_silent_peer() {
             true => ATTEMPT_TIME.max(self.transport.time_to_detect_silence()),
             false => ATTEMPT_TIME,
         };
         handover.may_be_running(since_boot())
-            && deadline.remaining().is_none_or(|remaining| remaining > attempt_time)
+            && deadline.remaining().is_none_or(|remaining| remaining > pause + attempt_time)
     }
 
     pub(super) fn handover_of(&self, extent: Option<Extent>) -> &Handover {
@@ -90,7 +102,7 @@ mod tests {
         let observe = |missing: &[&str], seconds| {
             let now = Duration::from_secs(seconds);
             let missing = missing.iter().map(|it| Missing::Owner((*it).to_owned())).collect();
-            handover.observe(missing, now, now);
+            handover.observe(missing, false, now, now);
             handover.may_be_running(now)
         };
         assert!(!observe(&[], 10));
@@ -103,7 +115,7 @@ mod tests {
     fn a_handback_soon_after_a_takeover_has_its_own_wait() {
         let (handover, at) = (Handover::default(), Duration::from_millis);
         let changing = || vec![Missing::Journal("a".to_owned())];
-        let observe = |missing, millis| handover.observe(missing, at(millis), at(millis));
+        let observe = |missing, millis| handover.observe(missing, true, at(millis), at(millis));
         observe(changing(), 0);
         observe(changing(), 200);
         observe(Vec::new(), 201);
@@ -117,9 +129,9 @@ mod tests {
     fn a_slow_exchange_does_not_restart_the_wait() {
         let (handover, at) = (Handover::default(), Duration::from_secs);
         let silent = || vec![Missing::Owner("a".to_owned())];
-        handover.observe(silent(), at(0), at(5));
+        handover.observe(silent(), false, at(0), at(5));
         assert!(handover.may_be_running(at(5)));
-        handover.observe(silent(), at(5), at(10));
+        handover.observe(silent(), false, at(5), at(10));
         assert!(!handover.may_be_running(at(10)));
     }
 }

@@ -139,12 +139,10 @@ impl RequestContext {
             let requests = &this.shared.parts.requests;
             let cancel = async |cancel: (Recall, Actor)| {
                 let (recall, actor) = cancel;
-                let (deadline, step) = (Deadline::NONE, CancelStep::Recall(recall.clone()));
-                let round = requests
-                    .cancels()
-                    .join(step, actor.clone(), None, this.fence.clone(), deadline)
-                    .await;
-                let result = requests.recall(&recall, &actor, deadline, round).await;
+                let step = CancelStep::Recall(recall.clone());
+                let round =
+                    requests.cancels().join(step, actor.clone(), None, this.fence.clone()).await;
+                let result = requests.recall(&recall, &actor, Deadline::NONE, round).await;
                 (result, recall)
             };
             let mut results = stream::iter(distinct).map(cancel).buffered(MAX_CANCEL_STEPS);

@@ -82,7 +82,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
 /// Repeats a request at b during `event`. It must be complete, unless the machine is so busy that
 /// the proxy's wait for the handover has ended.
 fn assert_complete_during(test: &mut Test, (method, path): (&str, &str), event: fn(&mut Test)) {
-    const HANDOVER_WAIT: Duration = Duration::from_millis(1_500);
+    const HANDOVER_WAIT: Duration = Duration::from_millis(2_600);
     let (endpoint, started) = (test.group.members[B].endpoint.clone(), Instant::now());
     std::thread::scope(|scope| {
         let (_running, finished) = channel::<()>();

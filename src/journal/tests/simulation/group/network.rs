@@ -43,7 +43,7 @@ impl Limits {
     pub(super) const FAULT: Self = Self {
         step: Duration::from_millis(200),
         peer: Duration::from_millis(400),
-        deadline: Duration::from_millis(350),
+        deadline: Duration::from_millis(375),
         client: CLIENT_TIMEOUT,
     };
 
