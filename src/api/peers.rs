@@ -147,9 +147,11 @@ pub(crate) enum Encryption {
 }
 
 /// What the peers have said in the last poll.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct PeerStates {
     pub(crate) responses: Vec<PeerState>,
+    /// Where each has responded, by store id.
+    pub(crate) addresses: BTreeMap<String, String>,
     pub(crate) moved_hosts: Vec<String>,
     /// A peer has advertised a host name, in this poll or an earlier one.
     pub(crate) has_host_names: bool,

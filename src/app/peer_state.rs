@@ -35,8 +35,8 @@ pub(super) async fn run(
 ) {
     let (started, mut has_served) = (Instant::now(), false);
     loop {
-        let peers = status.peers.states();
-        status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
+        status.journal.iter().for_each(|it| it.update_encryption(&status.peers.states()));
+        let peers = status.peers.reachable_states();
         let own = own_state(&status, &endpoints);
         has_served |= own.serving;
         let serves_soon =

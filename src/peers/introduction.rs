@@ -46,6 +46,7 @@ impl Peers {
         self.publish_states(PeerStates {
             moved_hosts: moves.update(&hosts, since_boot()),
             has_host_names: moves.has_seen_names(),
+            addresses: states.iter().map(|(it, at)| (it.store.clone(), (*at).clone())).collect(),
             responses: states.into_iter().map(|(state, _)| state).collect(),
             is_complete: are_published && fan_out.unanswered().is_empty(),
             is_known: true,
@@ -55,6 +56,16 @@ impl Peers {
 
     pub(crate) fn states(&self) -> Arc<PeerStates> {
         Arc::clone(&self.table().states)
+    }
+
+    /// Without the peers that have left a request unanswered since. The next poll is up to 2 s away,
+    /// and a client keeps a route for 30 s.
+    pub(crate) fn reachable_states(&self) -> PeerStates {
+        let table = self.table();
+        let mut states = PeerStates::clone(&table.states);
+        let address_of = |it: &PeerState| table.states.addresses.get(&it.store)?.parse().ok();
+        states.responses.retain(|it| !address_of(it).is_some_and(|at| table.is_suspect(at)));
+        states
     }
 
     fn publish_states(&self, states: PeerStates) {
@@ -284,23 +295,35 @@ mod tests {
         assert_eq!(candidates_after_restart(old, new).await, [old, new]);
     }
 
+    async fn after_poll_of(address: SocketAddr, dir: &tempfile::TempDir) -> Arc<Peers> {
+        let name = address.to_string();
+        let peers = Arc::new(Peers { names: vec![name.clone()], ..peers_of("pod", dir) });
+        peers.add_member("b", "first", Member { address, name, journal: None });
+        let [store, process, admin, host] = ["a", "own", "127.0.0.1:1", "pod"].map(String::from);
+        peers.introduce(&Introduction { store, process, admin, host }, &mut <_>::default()).await;
+        peers
+    }
+
     #[tokio::test]
     async fn a_poll_is_incomplete_while_a_peer_has_not_published_its_state() {
         let published = PeerState { store: "b".to_owned(), ..<_>::default() };
         for (state, is_complete) in [(published, true), (PeerState::default(), false)] {
-            let address = start_peer_with_state("b", "first", state).await;
-            let (dir, name) = (tempfile::tempdir().unwrap(), address.to_string());
-            let peers = Arc::new(Peers { names: vec![name.clone()], ..peers_of("pod", &dir) });
-            peers.add_member("b", "first", Member { address, name, journal: None });
-            let [store, process, admin, host] =
-                ["a", "own", "127.0.0.1:1", "pod"].map(String::from);
-            let introduction = Introduction { store, process, admin, host };
-
-            peers.introduce(&introduction, &mut <_>::default()).await;
-
+            let dir = tempfile::tempdir().unwrap();
+            let peers = after_poll_of(start_peer_with_state("b", "first", state).await, &dir).await;
             assert_eq!(peers.states().responses.len(), 1);
             assert_eq!(peers.states().is_complete, is_complete);
         }
+    }
+
+    #[tokio::test]
+    async fn a_peer_that_fails_a_request_is_left_out_before_the_next_poll() {
+        let state = PeerState { store: "b".to_owned(), ..<_>::default() };
+        let address = start_peer_with_state("b", "first", state).await;
+        let dir = tempfile::tempdir().unwrap();
+        let peers = after_poll_of(address, &dir).await;
+        assert_eq!(peers.reachable_states().responses.len(), 1);
+        peers.table.update(|table| table.suspects.insert(address, None));
+        assert!(peers.reachable_states().responses.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
