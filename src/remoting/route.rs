@@ -10,6 +10,7 @@
 //! replacement addresses.
 
 mod queue_mapping;
+mod write_queues;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
@@ -17,6 +18,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 pub(crate) use self::queue_mapping::QueueMapping;
+pub(crate) use self::write_queues::write_queues;
 use super::json::{JsonError, Reader, Text, write_string};
 
 /// Identifies one broker instance. State files use the names of its fields.
