@@ -7,6 +7,11 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::Merge;
 
+/// For how long every floor is certain to be found. A floor is kept for an hour; the rest allows
+/// for clocks and a running import.
+#[expect(dead_code)]
+pub(crate) const MAX_JUDGED_AGE_MS: i64 = 55 * 60_000;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -95,8 +100,22 @@ pub(crate) enum ImportOutcome {
     /// Imported before; with its id if it is still held.
     Known(Option<String>),
     Refused(String),
-    /// Written but not confirmed by the disk. Repeating the import is safe.
+    /// The disk or a peer has not confirmed it, or another import of it is running. Repeating the
+    /// import is safe.
     Undecided,
+}
+
+impl ImportOutcome {
+    /// Combines what two proxies know about a message. A completion settles it, whatever the other
+    /// proxy says. A proxy that rejects it only cannot account for it.
+    pub(crate) fn most_certain(first: Option<Self>, second: Option<Self>) -> Option<Self> {
+        first.into_iter().chain(second).min_by_key(|outcome| match outcome {
+            Self::Known(None) => 0,
+            Self::Known(Some(_)) | Self::Held(_) => 1,
+            Self::Undecided => 2,
+            Self::Refused(_) => 3,
+        })
+    }
 }
 
 /// One line of an import's response.
@@ -105,6 +124,8 @@ pub(crate) struct ImportResult {
     /// The id in the request's line, or `line-N` if that could not be read.
     pub(crate) id: String,
     pub(crate) outcome: ImportOutcome,
+    /// Why its name, or an earlier line, made it `Known(None)`. Not part of the text form.
+    pub(crate) skipped: Option<&'static str>,
 }
 
 impl ImportResult {
@@ -118,7 +139,7 @@ impl ImportResult {
                 (Some("refused"), cause) => ImportOutcome::Refused(cause.unwrap_or_default()),
                 _ => ImportOutcome::Undecided,
             };
-            Self { id, outcome }
+            Self { id, outcome, skipped: None }
         };
         String::from_utf8_lossy(body).lines().map(parse).collect()
     }
@@ -137,6 +158,65 @@ impl fmt::Display for ImportResult {
             ImportOutcome::Undecided => writeln!(f, "undecided {id}"),
         }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ImportStatus {
+    /// Held by this request.
+    Imported,
+    /// An earlier import of it is still pending.
+    Held,
+    Skipped,
+    Rejected,
+    /// Repeating the line is safe.
+    Undecided,
+}
+
+/// What became of one line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ImportedLine {
+    pub(crate) status: ImportStatus,
+    /// The id of the pending message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<String>,
+}
+
+impl ImportedLine {
+    pub(crate) fn skipped(reason: impl fmt::Display) -> Self {
+        Self { status: ImportStatus::Skipped, id: None, reason: Some(reason.to_string()) }
+    }
+
+    pub(crate) fn rejected(reason: impl fmt::Display) -> Self {
+        Self { status: ImportStatus::Rejected, id: None, reason: Some(reason.to_string()) }
+    }
+}
+
+impl From<ImportResult> for ImportedLine {
+    fn from(result: ImportResult) -> Self {
+        const COMPLETED: &str =
+            "it was imported before, and has been delivered, cancelled or replaced";
+        let (status, id) = match result.outcome {
+            ImportOutcome::Held(id) => (ImportStatus::Imported, Some(id)),
+            ImportOutcome::Known(Some(id)) => (ImportStatus::Held, Some(id)),
+            ImportOutcome::Undecided => (ImportStatus::Undecided, None),
+            ImportOutcome::Known(None) => {
+                return Self::skipped(result.skipped.unwrap_or(COMPLETED));
+            }
+            ImportOutcome::Refused(cause) => return Self::rejected(cause),
+        };
+        Self { status, id, reason: None }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ImportedLines {
+    /// One for each line that is not blank, in order.
+    pub(crate) lines: Vec<ImportedLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 /// Asks a peer what it knows about the messages of an import.
@@ -163,44 +243,20 @@ pub(crate) struct CheckedMessage {
 pub(crate) struct ImportChecked {
     /// For each message, the outcome of an import at that peer. Null if the peer would accept it.
     pub(crate) outcomes: Vec<Option<ImportOutcome>>,
-    /// The positions that are refused because a peer holds the message.
-    #[serde(skip)]
-    pub(crate) held: Vec<usize>,
-}
-
-impl ImportChecked {
-    pub(crate) fn new(outcomes: Vec<Option<ImportOutcome>>) -> Self {
-        Self { outcomes, held: Vec::new() }
-    }
 }
 
 impl Merge for ImportChecked {
-    /// A completion settles a message, whatever the other proxies say.
     fn merge(&mut self, other: Self) {
-        self.held.extend(other.held);
         for (own, other) in self.outcomes.iter_mut().zip(other.outcomes) {
-            if own.is_none() || other == Some(ImportOutcome::Known(None)) {
-                *own = other;
-            }
+            *own = ImportOutcome::most_certain(own.take(), other);
         }
     }
 
     fn label(&mut self, proxy: &str) {
-        for (position, outcome) in self.outcomes.iter_mut().enumerate() {
-            let Some(outcome) = outcome else { continue };
-            let cause = match outcome {
-                ImportOutcome::Known(None) => continue,
-                // "Known" would suggest that the peer's copy is no longer needed.
-                ImportOutcome::Known(Some(_)) | ImportOutcome::Held(_) => {
-                    self.held.push(position);
-                    format!("the proxy at {proxy} holds it; to move it here, evacuate that proxy")
-                }
-                ImportOutcome::Refused(cause) => format!("the proxy at {proxy} reports: {cause}"),
-                ImportOutcome::Undecided => {
-                    format!("the proxy at {proxy} cannot tell whether it holds it; retry")
-                }
-            };
-            *outcome = ImportOutcome::Refused(cause);
+        for outcome in self.outcomes.iter_mut().flatten() {
+            if let ImportOutcome::Refused(cause) = outcome {
+                *cause = format!("the proxy at {proxy} reports: {cause}");
+            }
         }
     }
 }

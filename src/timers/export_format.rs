@@ -23,6 +23,7 @@ mod round_trip;
 use std::borrow::Cow;
 
 use anyhow::{Context, bail, ensure};
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
@@ -50,6 +51,24 @@ pub(crate) struct ImportedMessage {
     /// One entry for each proxy that has held the message, oldest first.
     pub(crate) origins: Vec<Origin>,
     pub(crate) hold: Hold,
+    /// Whether it is a row of another system's dump. Its stamp is then the time of the dump.
+    pub(crate) is_row: bool,
+}
+
+impl ImportedMessage {
+    /// A new message, which the importer recognizes whenever it is made from the same `seed`.
+    #[expect(dead_code)]
+    pub(crate) fn derived(mut hold: Hold, seed: &[u8]) -> Self {
+        assert!(!hold.has_origin(), "a new message has no former owner");
+        let origin = Origin::new(derived_id(seed), &hold);
+        hold.add_mark(&Mark::Origin(origin.clone()));
+        Self { id: message_id::short(origin.id.0), origins: vec![origin], hold, is_row: false }
+    }
+}
+
+/// In the range of the ids that stores issue, and above those that are not unique.
+pub(crate) fn derived_id(seed: &[u8]) -> TimerId {
+    TimerId((1 << 60) | (xxh3_64(seed) >> 4))
 }
 
 /// Appends the export line of a message. `account` is the proxy's account.
@@ -171,7 +190,7 @@ fn read_with_signer(
     }
     ensure!(hold.lane.broker_name() == hold.lane.broker, "broker: not a broker name");
     let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
-    Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold })
+    Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold, is_row: false })
 }
 
 /// Determines who signs an imported send at delivery.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::TransferError;
 use super::import::Importer;
@@ -21,7 +21,7 @@ use crate::api::Merge;
 use crate::api::expired::{ExpiredHandled, ExpiredTopics};
 use crate::api::transfer::ImportOutcome;
 use crate::peers::Peers;
-use crate::store::{Held, TimerId};
+use crate::store::Held;
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{ExpiryService, FileSummary, SavedLine, TimerService};
 use crate::util::background::run_in_background;
@@ -154,8 +154,7 @@ impl ExpiredMessages {
         let (body, errors) = run_in_background(move || renew_all(&lines, &timers)).await?;
         // The line proves that no proxy has the new message, unless one says so.
         let source = ImportSource::File { again: true };
-        let peers =
-            PeerCheck { peers: self.peers.fan_out(), ignores_missing: true, skips_held: true };
+        let peers = PeerCheck { peers: self.peers.fan_out(), ignores_missing: true };
         let results = Arc::clone(&self.importer).import(body, source, peers).await?;
         let mut results = results.into_iter();
         let mut outcomes = Vec::with_capacity(errors.len());
@@ -228,8 +227,7 @@ fn renew(line: &[u8], timers: &TimerService) -> anyhow::Result<Vec<u8>> {
     let ImportedMessage { origins, mut hold, .. } = export_format::read(line, account, now_ms)?;
     // The first origin is the same at each proxy that has saved the message.
     let origin = origins.first().map_or("", |it| it.mark.as_str());
-    // In the range of the ids that stores issue, and above those that are not unique.
-    let id = TimerId((1 << 60) | (xxh3_64(origin.as_bytes()) >> 4));
+    let id = export_format::derived_id(origin.as_bytes());
     hold.renew_after_expiry(now_ms);
     let mut renewed = Vec::new();
     export_format::write_backup(&Held { id, hold }, account, &mut renewed)?;

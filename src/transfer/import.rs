@@ -25,7 +25,7 @@ use crate::names::NameService;
 use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::remoting::message_id;
-use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
+use crate::store::{CancelRecord, Filter, Hold, HoldError, LookupError, Origin, Outcome};
 use crate::task::spawn_boxed;
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
@@ -56,6 +56,40 @@ pub(crate) struct Importer {
 
 /// A message without an outcome yet, and the position of its line.
 type ImportLine = (usize, ImportedMessage);
+
+/// The messages of one request.
+#[derive(Default)]
+struct Page {
+    /// One for each line.
+    results: Vec<ImportResult>,
+    /// Those that are valid and not repeated.
+    lines: Vec<ImportLine>,
+    /// The topic and last origin of each.
+    seen: HashSet<(Bytes, Option<String>)>,
+}
+
+impl Page {
+    /// Returns the message's record, unless it repeats an earlier line.
+    fn add(&mut self, mut message: ImportedMessage) -> Option<&mut Hold> {
+        let ImportedMessage { id, origins, hold, .. } = &mut message;
+        let id = id.clone();
+        if !self.seen.insert((hold.lane.topic.clone(), origins.last().map(|it| it.mark.clone()))) {
+            let skipped = Some("an earlier line is the same message");
+            self.results.push(ImportResult { id, outcome: ImportOutcome::Known(None), skipped });
+            return None;
+        }
+        // Keep the id from the first proxy that issued a globally unique one.
+        hold.set_original_id(origins.iter().map(|it| it.id).find(|id| id.is_unique()));
+        self.lines.push((self.results.len(), message));
+        self.results.push(ImportResult { id, outcome: ImportOutcome::Undecided, skipped: None });
+        self.lines.last_mut().map(|(_, message)| &mut message.hold)
+    }
+
+    fn reject(&mut self, id: String, cause: String) {
+        let outcome = ImportOutcome::Refused(cause);
+        self.results.push(ImportResult { id, outcome, skipped: None });
+    }
+}
 
 impl Importer {
     pub(crate) fn new(
@@ -144,6 +178,32 @@ impl Importer {
         source: ImportSource,
         peers: PeerCheck,
     ) -> Result<Vec<ImportResult>, TransferError> {
+        self.check_can_hold()?;
+        if memchr::memchr_iter(b'\n', &body).count() > MAX_IMPORT_LINES {
+            return Err(TransferError::Conflict("one request may have at most 200000 lines"));
+        }
+        let timers = Arc::clone(&self.timers);
+        let page = run_in_background(move || parse(&body, source, &timers)).await?;
+        self.import_page(page, source, peers).await
+    }
+
+    /// Imports new messages like the lines of a file. One result for each, in order.
+    #[expect(dead_code)]
+    pub(crate) async fn import_messages(
+        self: Arc<Self>,
+        messages: Vec<ImportedMessage>,
+        again: bool,
+        peers: PeerCheck,
+    ) -> Result<Vec<ImportResult>, TransferError> {
+        self.check_can_hold()?;
+        let mut page = Page::default();
+        for message in messages {
+            page.add(message);
+        }
+        self.import_page(page, ImportSource::File { again }, peers).await
+    }
+
+    pub(crate) fn check_can_hold(&self) -> Result<(), TransferError> {
         if self.observe_mode {
             return Err(TransferError::Conflict(
                 "this proxy runs with --mode observe and cannot hold messages",
@@ -154,16 +214,19 @@ impl Importer {
                 "this proxy's data directory belongs to another cluster; check its --namesrv",
             ));
         }
-        if memchr::memchr_iter(b'\n', &body).count() > MAX_IMPORT_LINES {
-            return Err(TransferError::Conflict("one request may have at most 200000 lines"));
-        }
+        Ok(())
+    }
+
+    async fn import_page(
+        self: Arc<Self>,
+        Page { mut results, mut lines, .. }: Page,
+        source: ImportSource,
+        peers: PeerCheck,
+    ) -> Result<Vec<ImportResult>, TransferError> {
         // An evacuation begins with an empty import, and does not depend on the receipts.
-        if source == (ImportSource::File { again: false }) && !body.is_empty() {
+        if source == (ImportSource::File { again: false }) && !results.is_empty() {
             self.await_recovery().await?;
         }
-        let timers = Arc::clone(&self.timers);
-        let (mut results, mut lines) =
-            run_in_background(move || parse(&body, source, &timers)).await?;
         let work = async move {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
@@ -449,55 +512,34 @@ impl Importer {
     }
 }
 
-/// The results so far, and the lines that are valid and not repeated.
-fn parse(
-    body: &[u8],
-    source: ImportSource,
-    timers: &TimerService,
-) -> (Vec<ImportResult>, Vec<ImportLine>) {
-    let mut results = Vec::new();
-    let mut lines = Vec::new();
-    let mut seen = HashSet::new();
+fn parse(body: &[u8], source: ImportSource, timers: &TimerService) -> Page {
+    let mut page = Page::default();
     let account = timers.settings.account.as_deref();
     let now_ms = timers.now_ms();
     for (number, line) in
         (1..).zip(body.split(|byte| *byte == b'\n')).filter(|(_, it)| !it.trim_ascii().is_empty())
     {
-        let (id, outcome) = match export_format::read(line, account, now_ms) {
+        match export_format::read(line, account, now_ms) {
             Err(cause) => {
                 // An earlier attempt may have accepted the line, and its receipt is keyed by id.
                 let id = match source {
                     ImportSource::Handoff { .. } => id_of(line),
                     _ => None,
                 };
-                let id = id.unwrap_or_else(|| format!("line-{number}"));
-                (id, ImportOutcome::Refused(cause.to_string()))
+                page.reject(id.unwrap_or_else(|| format!("line-{number}")), cause.to_string());
             }
-            Ok(it)
-                if !seen.insert((
-                    it.hold.lane.topic.clone(),
-                    it.origins.last().map(|last| last.mark.clone()),
-                )) =>
-            {
-                (it.id, ImportOutcome::Known(None))
-            }
-            Ok(mut message) => {
-                // Keep the id from the first proxy that issued a globally unique one.
-                message.hold.set_original_id(
-                    message.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
-                );
-                if source.is_file() && message.hold.due_ms <= now_ms {
-                    // The proxy that exported it may have attempted it, before or after the export.
-                    message.hold.set_maybe_sent();
+            Ok(message) => {
+                // The proxy that exported it may have attempted it, before or after the export.
+                if let Some(hold) = page.add(message)
+                    && source.is_file()
+                    && hold.due_ms <= now_ms
+                {
+                    hold.set_maybe_sent();
                 }
-                let id = message.id.clone();
-                lines.push((results.len(), message));
-                (id, ImportOutcome::Undecided)
             }
-        };
-        results.push(ImportResult { id, outcome });
+        }
     }
-    (results, lines)
+    page
 }
 
 /// The message id of a line that may be invalid otherwise.

@@ -1,6 +1,6 @@
 //! Asks the peers about the messages of an export file before they are held.
 //!
-//! A message that a peer holds is rejected too. A second copy could otherwise appear here between
+//! A message that a peer holds is not held again. A second copy could otherwise appear here between
 //! the two parts of a cancel, and survive it.
 
 use std::future::ready;
@@ -24,8 +24,6 @@ pub(crate) struct PeerCheck {
     pub(crate) peers: FanOut,
     /// Whether peers that give no result are ignored.
     pub(crate) ignores_missing: bool,
-    /// Whether a message that a peer holds is skipped instead of rejected.
-    pub(crate) skips_held: bool,
 }
 
 impl PeerCheck {
@@ -35,7 +33,7 @@ impl PeerCheck {
         messages: &[MessageIdentity],
         again: bool,
     ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
-        let nothing_known = ImportChecked::new(vec![None; messages.len()]);
+        let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
         if !self.peers.has_peers() {
             return Ok(nothing_known.outcomes);
         }
@@ -54,15 +52,7 @@ impl PeerCheck {
             return Err(TransferError::PeersUnchecked(missing.join("; ")));
         }
         let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
-        let ImportChecked { mut outcomes, held } = merged.body;
-        if self.skips_held {
-            for position in held {
-                if let Some(outcome) = outcomes.get_mut(position) {
-                    *outcome = Some(ImportOutcome::Known(None));
-                }
-            }
-        }
-        Ok(outcomes)
+        Ok(merged.body.outcomes)
     }
 }
 
@@ -96,5 +86,5 @@ pub(crate) async fn check(
     timers.store.check_none_set_aside(&Filter::default().due_ms)?;
     let source = ImportSource::File { again: request.again };
     let known = known_outcome::find(timers, &messages, source).await?;
-    Ok(ImportChecked::new(known.into_iter().map(|it| it.outcome).collect()))
+    Ok(ImportChecked { outcomes: known.into_iter().map(|it| it.outcome).collect() })
 }

@@ -90,11 +90,8 @@ pub(crate) async fn import(
         },
         _ => ImportSource::File { again },
     };
-    let peers = PeerCheck {
-        skips_held: false,
-        peers: call.peers,
-        ignores_missing: again || query.ignore_peers == Some(true),
-    };
+    let peers =
+        PeerCheck { peers: call.peers, ignores_missing: again || query.ignore_peers == Some(true) };
     let results = Arc::clone(&api.importer).import(as_utf8(body)?, source, peers).await?;
     Ok(results.iter().map(ToString::to_string).collect())
 }

@@ -288,7 +288,7 @@ impl<R: Read> ImportPager<R> {
 
 impl ImportCounts {
     fn record(&mut self, numbers: &[usize], results: Vec<ImportResult>) {
-        for (number, ImportResult { id, outcome }) in numbers.iter().zip(results) {
+        for (number, ImportResult { id, outcome, .. }) in numbers.iter().zip(results) {
             match outcome {
                 ImportOutcome::Held(new) => {
                     self.held += 1;
