@@ -32,6 +32,14 @@ pub fn short(timer: u64) -> String {
     format!("{:016X}", timer | TIMER_BIT)
 }
 
+/// A unique key with the low 80 of these bits, in the Java client's layout: address, process, class
+/// loader, time in the month and counter. The process is not zero, which would make it an offset id.
+/// A time of zero lets a broker's query cover the whole month.
+pub(crate) fn unique_key(bits: u128) -> String {
+    let (address, class_loader, counter) = ((bits >> 48) as u32, (bits >> 16) as u32, bits as u16);
+    format!("{address:08X}FFFF{class_loader:08X}00000000{counter:04X}")
+}
+
 /// Extracts the timer id from a full or short id. Returns `None` for a broker's id or any other
 /// text.
 pub fn decode(text: &str) -> Option<u64> {

@@ -19,6 +19,7 @@ mod json;
 mod record;
 #[cfg(test)]
 mod round_trip;
+mod row;
 
 use std::borrow::Cow;
 
@@ -28,6 +29,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
+pub(crate) use self::row::Row;
 use super::describe::text;
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;

@@ -89,28 +89,7 @@ pub(super) struct Line<'a> {
 
 impl Line<'_> {
     pub(super) fn parse(text: &[u8]) -> anyhow::Result<Self> {
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
-        let expected = "expected one JSON object per line";
-        match text {
-            _ if memchr::memchr(0, text).is_some() => {
-                bail!("the text {HAS_NUL}: save the file in UTF-8")
-            }
-            [b'[', ..] => bail!("{expected}, found a JSON array: convert it with jq -c '.[]'"),
-            [b'{'] => bail!("{expected}, found indented JSON: convert it with jq -c ."),
-            [b'{', ..] => {}
-            _ => bail!(expected),
-        }
-        let mut json = serde_json::Deserializer::from_slice(text);
-        let line: Result<Self, _> =
-            serde_path_to_error::deserialize(&mut json).map_err(with_field_names);
-        let line = line.and_then(|line| json.end().map(|()| line).map_err(|err| err.to_string()));
-        line.map_err(|err| {
-            if std::str::from_utf8(text).is_err_and(|err| err.error_len().is_some()) {
-                return anyhow!("the text is not UTF-8: save the file in UTF-8");
-            }
-            // The parser sees a single line, so its line number would mislead.
-            anyhow!(err.replace(" at line 1 column ", " at character "))
-        })
+        parse_object(text)
     }
 
     /// Appends the line and its ending. Writes `body` in Base64, unless the line has it as text.
@@ -120,6 +99,31 @@ impl Line<'_> {
         out.push(b'\n');
         Ok(())
     }
+}
+
+/// Parses a line that has one JSON object. Errors name the field.
+pub(crate) fn parse_object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> anyhow::Result<T> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
+    let expected = "expected one JSON object per line";
+    match text {
+        _ if memchr::memchr(0, text).is_some() => {
+            bail!("the text {HAS_NUL}: save the file in UTF-8")
+        }
+        [b'[', ..] => bail!("{expected}, found a JSON array: convert it with jq -c '.[]'"),
+        [b'{'] => bail!("{expected}, found indented JSON: convert it with jq -c ."),
+        [b'{', ..] => {}
+        _ => bail!(expected),
+    }
+    let mut json = serde_json::Deserializer::from_slice(text);
+    let line: Result<T, _> = serde_path_to_error::deserialize(&mut json).map_err(with_field_names);
+    let line = line.and_then(|line| json.end().map(|()| line).map_err(|err| err.to_string()));
+    line.map_err(|err| {
+        if std::str::from_utf8(text).is_err_and(|err| err.error_len().is_some()) {
+            return anyhow!("the text is not UTF-8: save the file in UTF-8");
+        }
+        // The parser sees a single line, so its line number would mislead.
+        anyhow!(err.replace(" at line 1 column ", " at character "))
+    })
 }
 
 fn with_field_names(err: serde_path_to_error::Error<serde_json::Error>) -> String {

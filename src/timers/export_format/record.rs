@@ -72,13 +72,7 @@ pub(super) struct RecordSource {
 impl ExportEntry {
     /// Errors name the field; the caller adds the line number.
     pub(crate) fn parse(text: &[u8], now_ms: EpochMs) -> anyhow::Result<Self> {
-        Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(|err| {
-            let text = err.to_string();
-            match text.len() > MAX_ERROR_BYTES {
-                true => anyhow!("{}...", &text[..text.floor_char_boundary(MAX_ERROR_BYTES)]),
-                false => err,
-            }
-        })
+        Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(shorten)
     }
 
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> anyhow::Result<Self> {
@@ -253,6 +247,14 @@ pub(super) fn listed_properties(properties: Properties<'_>) -> TextMap {
     TextMap(unique.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
+pub(super) fn shorten(err: anyhow::Error) -> anyhow::Error {
+    let text = err.to_string();
+    match text.len() > MAX_ERROR_BYTES {
+        true => anyhow!("{}...", &text[..text.floor_char_boundary(MAX_ERROR_BYTES)]),
+        false => err,
+    }
+}
+
 fn required<T>(value: Option<T>, name: &str) -> anyhow::Result<T> {
     value.with_context(|| format!("missing field `{name}`"))
 }
@@ -269,7 +271,7 @@ fn take_body(line: &mut Line<'_>) -> anyhow::Result<Option<Bytes>> {
     }
 }
 
-fn check_topic(topic: &str) -> anyhow::Result<()> {
+pub(super) fn check_topic(topic: &str) -> anyhow::Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"%|-_".contains(&byte);
     if topic.is_empty() || !topic.bytes().all(is_allowed) {
         bail!("topic: {topic:?} is not a name of letters, digits and % | - _");
@@ -277,7 +279,7 @@ fn check_topic(topic: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> anyhow::Result<EpochMs> {
+pub(super) fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> anyhow::Result<EpochMs> {
     let problem = if EPOCH_SECONDS.contains(&due_ms) {
         "looks like a time in seconds"
     } else if due_ms < MIN_DUE_MS {
