@@ -6,6 +6,7 @@
 mod protocol;
 mod seeds;
 
+use crate::cli::commands::transfer::dump;
 use crate::remoting::header;
 use crate::{acl, journal, session, store};
 
@@ -21,7 +22,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "frames", run: session::fuzz::frames, seeds: seeds::streams },
     Target { name: "json-header", run: header::fuzz::json, seeds: seeds::json_headers },
     Target { name: "binary-header", run: header::fuzz::binary, seeds: seeds::binary_headers },
@@ -31,6 +32,7 @@ pub const TARGETS: [Target; 12] = [
     Target { name: "routes", run: protocol::route, seeds: seeds::routes },
     Target { name: "acl-files", run: acl::fuzz::file, seeds: seeds::acl_files },
     Target { name: "import-lines", run: protocol::import_line, seeds: seeds::import_lines },
+    Target { name: "dumps", run: dump::fuzz::dump, seeds: dump::fuzz::seeds },
     Target { name: "log-records", run: store::fuzz_log::segment, seeds: seeds::segments },
     Target { name: "slot-files", run: store::fuzz_slots::file, seeds: seeds::slot_files },
     Target { name: "journal-entries", run: journal::fuzz::entry, seeds: seeds::journal_entries },

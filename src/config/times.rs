@@ -105,6 +105,11 @@ pub(crate) fn rfc3339(text: &str) -> Option<EpochMs> {
     ends_month.then_some(next_ms - 1)
 }
 
+/// Parses the offset of a date, in the forms that [`parse_time`] accepts.
+pub(crate) fn parse_offset_ms(zone: &str) -> Option<i64> {
+    offset_ms(&utc_offset(zone)?)
+}
+
 /// Parses `Z` or `+08:00`.
 fn offset_ms(zone: &str) -> Option<i64> {
     if zone.eq_ignore_ascii_case("Z") {

@@ -183,7 +183,7 @@ fn parse_until(text: &str) -> Result<EpochMs, String> {
 }
 
 /// Uses the bundled rules, not the machine's, so that all proxies agree on the due times.
-fn parse_zone(text: &str) -> Result<TimeZone, String> {
+pub(crate) fn parse_zone(text: &str) -> Result<TimeZone, String> {
     let zone = TimeZoneDatabase::bundled().get(text).ok().filter(|zone| !zone.is_unknown());
     zone.ok_or_else(|| "is not an IANA time zone, such as Asia/Shanghai or UTC".to_owned())
 }

@@ -26,6 +26,7 @@ use std::borrow::Cow;
 use anyhow::{Context, bail, ensure};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::json::parse_object;
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};

@@ -12,7 +12,7 @@ const MAX_COLUMNS: usize = 16_384;
 pub(crate) struct Row {
     /// The line on which it starts, from 1.
     pub(crate) line: usize,
-    /// Without the quotes and the spaces outside them. An unquoted cell keeps its trailing spaces.
+    /// Without the quotes, and without the white space around them or around an unquoted cell.
     pub(crate) cells: Vec<String>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// `text` is the result of [`decode_lines`](super::text_file::decode_lines).
+    /// Lines end with LF or CRLF.
     pub(crate) fn new(text: &'a str, delimiter: u8) -> Self {
         let reader =
             ReaderBuilder::new().delimiter(delimiter).terminator(Terminator::Any(b'\n')).build();
@@ -89,11 +89,12 @@ impl Iterator for Rows<'_> {
 fn checked_cell(field: &str, source: &str) -> Result<String, &'static str> {
     const TEXT_AFTER_QUOTE: &str =
         "has text after a closing quote; is the format csv, semicolon or tsv?";
-    let Some(quoted) = source.strip_prefix('"') else { return Ok(field.to_owned()) };
+    const PADDING: [char; 2] = [' ', '\r'];
+    let Some(quoted) = source.strip_prefix('"') else { return Ok(field.trim_end().to_owned()) };
     // The field includes any spaces after the closing quote.
-    let text = field.trim_end_matches(' ');
+    let text = field.trim_end_matches(PADDING);
     let spaces = quoted.strip_prefix(&text.replace('"', "\"\"")).ok_or(TEXT_AFTER_QUOTE)?;
-    let closing = spaces.trim_start_matches(' ');
+    let closing = spaces.trim_start_matches(PADDING);
     if !closing.starts_with('"') {
         return Err("has an opening quote without a closing one");
     }
@@ -113,10 +114,19 @@ mod tests {
 
     #[test]
     fn spaces_outside_quotes_are_ignored() {
-        let cells = ["a ", " b\"", "c ", "d, e", "f,g", ""].map(str::to_owned).to_vec();
+        let cells = ["a ", " b\"", "c", "d, e", "f,g", ""].map(str::to_owned).to_vec();
         assert_eq!(
             read("\n\"a \" , \" b\"\"\" , c , \"d, e\",\t\u{3000}\"f,g\",\"\""),
             Ok(vec![Row { line: 2, cells }])
+        );
+    }
+
+    #[test]
+    fn a_carriage_return_is_kept_only_within_quotes() {
+        let row = |line, cells: [&str; 2]| Row { line, cells: cells.map(str::to_owned).to_vec() };
+        assert_eq!(
+            read("a,b\r\n\r\n\"c\r\nd\",\"e\r\"\r\nf,\r\n"),
+            Ok(vec![row(1, ["a", "b"]), row(3, ["c\r\nd", "e\r"]), row(5, ["f", ""])])
         );
     }
 

@@ -1,6 +1,6 @@
 //! `export`, `import`, `evacuate` and `migrate`: transfer held messages, one page at a time.
 
-mod dump;
+pub(crate) mod dump;
 mod export_pages;
 mod flags;
 mod migrate;

@@ -117,3 +117,81 @@ impl Row {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::intercept::validate;
+    use crate::remoting::send::Send;
+
+    const NOW_MS: EpochMs = 1_799_999_000_000;
+    const LINE: &str = r#"{"topic":"Orders","dueMs":1800000000000,"body":"a","properties":{"SCHEDULE_NAME":"order:7"},"acceptedMs":1799999000000}"#;
+
+    fn row() -> Row {
+        Row::parse(LINE.as_bytes()).unwrap()
+    }
+
+    fn unique_key(row: &Row) -> Vec<u8> {
+        row.to_send(NOW_MS).unwrap().header.properties().get(name::UNIQ_KEY).unwrap().to_vec()
+    }
+
+    #[test]
+    fn a_line_round_trips_and_errors_name_the_field() {
+        assert_eq!(serde_json::to_string(&row()).unwrap(), LINE);
+        for (from, to, expected) in [
+            (r#","acceptedMs":1799999000000"#, "", "missing field `acceptedMs`"),
+            ("dueMs", "due", "unknown field `due`"),
+            (r#""a""#, "{}", "body: invalid type"),
+        ] {
+            let error = Row::parse(LINE.replace(from, to).as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_send_is_valid_and_does_not_depend_on_the_clock() {
+        let send = row().to_send(NOW_MS).unwrap();
+        validate::check(&send, "").unwrap();
+        let view = Send::of(&send.header).unwrap();
+        assert_eq!((view.topic(), view.queue_id()), (&b"Orders"[..], -1));
+        assert_eq!(
+            view.properties().find([name::SCHEDULE_NAME, name::START_DELIVER_TIME]),
+            [Some(&b"order:7"[..]), Some(b"1800000000000")]
+        );
+        assert_eq!(row().to_send(NOW_MS + 1).unwrap().header, send.header);
+    }
+
+    #[test]
+    fn every_field_but_the_credentials_identifies_a_row() {
+        assert_eq!(u128::from_be_bytes(row().digest()), 0xdd71_1ba9_c726_f006_e364_eab8_7e2a_cfbd);
+        let others = [
+            Row { topic: "Order".into(), body: "sa".into(), ..row() },
+            Row { due_ms: row().due_ms + 1, ..row() },
+            Row { accepted_ms: NOW_MS + 1, ..row() },
+            Row { properties: BTreeMap::new(), ..row() },
+        ];
+        for other in others {
+            assert_ne!(unique_key(&other), unique_key(&row()), "{other:?}");
+        }
+        let signed = Row { access_key: Some("a".into()), signature: Some("b".into()), ..row() };
+        assert_eq!(signed.digest(), row().digest());
+
+        let properties = BTreeMap::from([(name::UNIQ_KEY.to_owned(), "given".to_owned())]);
+        assert_eq!(unique_key(&Row { properties, ..row() }), b"given");
+    }
+
+    #[test]
+    fn the_signature_covers_the_send_that_the_proxy_builds() {
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&secret, "12345678").unwrap();
+        let account = ProxyAccount::read("shop-orders", secret.path()).unwrap();
+        let mut signed = row();
+        signed.sign(&account, NOW_MS).unwrap();
+
+        let received = Row::parse(&serde_json::to_vec(&signed).unwrap()).unwrap();
+        let send = received.to_send(NOW_MS + 1).unwrap();
+        let mut expected = row().to_send(NOW_MS).unwrap();
+        account.sign(&mut expected, Grant::for_operator());
+        assert_eq!(send.header, expected.header);
+    }
+}

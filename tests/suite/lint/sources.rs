@@ -120,7 +120,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
         ],
     ),
-    ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal"]),
     ("bench", &["remoting", "store", "journal", "app"]),
     (
         "cli",
@@ -138,6 +137,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "bench",
         ],
     ),
+    ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal", "cli"]),
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
