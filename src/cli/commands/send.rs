@@ -13,9 +13,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use futures_util::FutureExt;
 use rand::RngExt;
 
+use self::file::ValidatedFile;
 use self::producer::Producer;
+use crate::app::Signals;
 use crate::cli::text::escaped;
 use crate::cli::value_parsers::{delay, duration_within, one_of, schedule_name};
 use crate::clock::{Clock, EpochMs, SystemClock};
@@ -25,6 +28,7 @@ use crate::intercept::name_report::Replaceable;
 use crate::intercept::recurrence::Recurrence;
 use crate::intercept::schedule::NameMode;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
+use crate::remoting::message_id;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
@@ -96,8 +100,9 @@ pub(crate) struct SendArgs {
 
     /// Send all messages in this cancel backup or export file, even if they are still held. The
     /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
-    /// It also sends a file of expired messages. A named message or a series is skipped if its name
-    /// is pending. A stock 5.x broker gets what its timers can hold.
+    /// After an interruption, repeat the command to continue. It also sends a file of expired
+    /// messages. A named message or a series is skipped if its name is pending. A stock 5.x broker
+    /// gets what its timers can hold.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
@@ -148,7 +153,10 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
     let mut try_send = async |record: ExportRecord| {
         let needs_proxy = options.from.is_none()
             && (options.name.is_some() || record.due_ms > Some(clock.wall_ms()));
-        let prepared = producer.prepare(record, clock.wall_ms()).await?;
+        let prepared = match options.from {
+            Some(_) => producer.prepare(record, clock.wall_ms()).await?,
+            None => producer.prepare_for_any_queue(record, clock.wall_ms()).await?,
+        };
         // After the route lookup, so that this asks the server that has responded to it.
         ensure!(!needs_proxy || producer.nameservers.is_proxy().await?, NOT_A_PROXY);
         producer.send(prepared, clock.wall_ms()).await
@@ -172,7 +180,10 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
             let send = async |record, number| {
                 send(for_restore(record, clock.wall_ms()), &format!("line {number}: ")).await
             };
-            file::send_all(path, clock.wall_ms(), send).await?
+            let file = ValidatedFile::open(path, clock.wall_ms())?;
+            // Until here, a signal ends the process at once.
+            let mut signals = Signals::listen()?;
+            file.send_all(send, || signals.stop_requested().now_or_never().is_some()).await?
         }
     };
     if succeeded && let Some(topic) = unknown_topic {
@@ -211,12 +222,8 @@ fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
     record
 }
 
-/// In the Java client's layout: address, process, class loader, time in the month and counter. The
-/// process is not zero, which would make it an offset id. A time of zero lets a broker's query cover
-/// the whole month.
 fn new_unique_key() -> String {
-    let (address, class_loader, counter): (u32, u32, u16) = new_rng().random();
-    format!("{address:08X}FFFF{class_loader:08X}00000000{counter:04X}")
+    message_id::unique_key(new_rng().random())
 }
 
 impl SendArgs {

@@ -24,6 +24,8 @@ use crate::store::{Mark, NEVER_EXPIRES, Origin};
 
 /// The topic whose settings a broker copies when it creates a topic on demand.
 pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
+/// The most queues that such a topic gets on each broker.
+pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
 /// September 2001. Any smaller due time is a duration, a placeholder or in another unit.
 const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 /// The years 2001 to 2286, in seconds since 1970.
@@ -102,7 +104,7 @@ impl ExportRecord {
             ("producerGroup", "rocketmq-timer-proxy"),
             ("topic", topic),
             ("defaultTopic", TEMPLATE_TOPIC),
-            ("defaultTopicQueueNums", "4"),
+            ("defaultTopicQueueNums", &NEW_TOPIC_QUEUES.to_string()),
             ("queueId", "0"),
             ("sysFlag", "0"),
             ("bornTimestamp", &now_ms.to_string()),

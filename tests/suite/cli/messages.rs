@@ -1,7 +1,15 @@
 //! How commands print messages, and read files of them.
 
+use std::collections::BTreeSet;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::host::{Host, expect, utf16};
 use super::text;
+use crate::support::peer::{Act, Reply, ack_sends};
+
+const SEND_MESSAGE: i32 = 10;
 
 #[test]
 fn tables_are_aligned_and_bounded_for_any_key() {
@@ -44,7 +52,7 @@ fn import_reads_stdin_for_a_dash() {
     let host = Host::new();
     let _proxy = host.start();
     host.expect("send --topic Orders --delay 1h", 0, "held");
-    let mut export = host.command("export").stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut export = host.command("export").stdout(Stdio::piped()).spawn().unwrap();
     let import = host.command("import -").stdin(export.stdout.take().unwrap()).output().unwrap();
     assert!(export.wait().unwrap().success());
     assert!(text(&import.stderr).contains("1 already held"), "{import:?}");
@@ -137,4 +145,60 @@ fn the_remedy_of_an_import_resends_only_the_chosen_messages() {
     host.expect("send --from chosen", 0, "1 sent");
     let list = host.expect("list", 0, "restored");
     assert_eq!((list.matches("kept").count(), list.contains("dropped")), (1, false), "{list}");
+}
+
+#[test]
+fn single_sends_do_not_all_go_to_one_queue() {
+    let host = Host::new();
+    let _proxy = host.start();
+    let queues = || {
+        let sends = host.broker.requests_of(SEND_MESSAGE);
+        BTreeSet::from_iter(sends.iter().map(|it| it.ext("queueId")))
+    };
+    let is_spread = (0..30).any(|_| {
+        host.expect("send --topic Orders", 0, "sent at once");
+        queues().len() > 1
+    });
+    assert!(is_spread, "{:?}", queues());
+}
+
+#[test]
+fn a_file_is_continued_after_a_signal() {
+    let host = Host::new();
+    let _proxy = host.start();
+    let bodies = Vec::from_iter((1..=200).map(|number| number.to_string()));
+    let line =
+        |body| format!(r#"{{"topic":"Orders","properties":{{"KEYS":"k"}},"body":"{body}"}}"#);
+    let file = Vec::from_iter(bodies.iter().map(line)).join("\n");
+    for (name, signal) in [("interrupted", Signal::INT), ("killed", Signal::KILL)] {
+        host.write(name, &file);
+        host.broker.clear_requests();
+        host.broker.script(|seen| match seen.code() {
+            SEND_MESSAGE if seen.request.body == "3" => Act::Never,
+            _ => ack_sends(seen),
+        });
+        let send = format!("send --from {name}");
+        let child = host.command(&send).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let child = child.unwrap();
+        let seen = host.runtime.block_on(host.broker.until_requests(SEND_MESSAGE, 3));
+        kill_process(Pid::from_child(&child), signal).unwrap();
+        host.broker.script(ack_sends);
+        let mut expected = bodies.clone();
+        if signal == Signal::INT {
+            host.broker.respond(&seen[2], &Reply::stored(0, 0));
+        }
+        let output = child.wait_with_output().unwrap();
+        if signal == Signal::INT {
+            let stderr = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(1), "{stderr}");
+            assert!(stderr.contains("not sent; repeat the command to continue"), "{stderr}");
+            host.expect(&send, 0, "continuing with interrupted.rest");
+        } else {
+            host.expect(&send, 0, "line 3 of killed.sent, which may arrive twice");
+            expected.insert(2, "3".to_owned());
+        }
+        host.expect(&send, 1, "was already sent");
+        let sends = host.broker.requests_of(SEND_MESSAGE);
+        assert_eq!(Vec::from_iter(sends.iter().map(|it| text(&it.request.body))), expected);
+    }
 }

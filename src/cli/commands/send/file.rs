@@ -1,18 +1,23 @@
 //! `send --from`: validates a whole backup or export file, then sends each message once.
 //!
-//! The file is read twice, so that only one line is in memory at a time. It is renamed to
-//! `FILE.sent` before the first send, and the lines that were not sent go to `FILE.rest`.
+//! Only one line is in memory at a time. The file is renamed to `FILE.sent` before the first send.
+//! The lines that a run has not sent go to `FILE.rest`, with which a repeated command continues.
+//! That is an ordinary file of messages, so a proxy still finds its saved messages in it.
+
+mod progress;
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{Read, Seek, Write};
-use std::path::Path;
+use std::io::{BufWriter, Read, Seek, Write};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 
+use self::progress::{LineState, LineStates, ProgressFile};
 use super::SendOutcome;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::clock::EpochMs;
+use crate::disk::{Disk, temporary};
 use crate::domain::stamp::Stamp;
 use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
@@ -46,86 +51,272 @@ impl HighestStamps {
     }
 }
 
-#[derive(Default)]
-struct SendProgress {
-    sent: usize,
-    skipped: usize,
-    unsent: usize,
-    /// How many of the sent lines got code 10, 11 or 12.
-    unconfirmed: usize,
-    /// The number of the last line that was sent.
-    last_sent: usize,
-    /// A message was delivered early, and the following ones would be too.
-    stopped: bool,
+/// The names under which the parts of a file exist.
+struct Paths {
+    given: PathBuf,
+    sent: PathBuf,
+    rest: PathBuf,
+    progress: PathBuf,
 }
 
-/// Calls `send` with each record and its line number. Returns whether all were sent as intended.
-#[expect(clippy::disallowed_methods, reason = "renames a user's file, not a store file")]
-pub(super) async fn send_all(
-    path: &Path,
-    now_ms: EpochMs,
-    mut send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
-) -> anyhow::Result<bool> {
-    let name = path.display();
-    let (done, rest) =
-        (path.with_added_extension(SENT_EXTENSION), path.with_added_extension("rest"));
-    if path.extension().is_some_and(|extension| extension == SENT_EXTENSION) {
-        bail!("{name} was already sent; rename it to send all its messages again");
+impl Paths {
+    fn of(given: &Path) -> Self {
+        let [sent, rest, progress] =
+            [SENT_EXTENSION, "rest", "progress"].map(|it| given.with_added_extension(it));
+        Self { given: given.to_owned(), sent, rest, progress }
     }
-    let metadata = fs::metadata(path).with_context(|| match done.exists() {
-        true => format!("{name} was already sent and renamed to {}", done.display()),
-        false => name.to_string(),
-    })?;
-    ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
-    ensure!(!rest.exists(), "{} is left from an earlier run: move it away first", rest.display());
-    let mut file = File::open(path).with_context(|| name.to_string())?;
-    let newest = validate(&file, now_ms).with_context(|| format!("nothing was sent: {name}"))?;
-    file.rewind().with_context(|| name.to_string())?;
 
-    fs::rename(path, &done).with_context(|| format!("nothing was sent: cannot rename {name}"))?;
-    note!("renamed {name} to {} to prevent sending it twice", done.display());
-    let mut progress = SendProgress::default();
-    let send = async |record: ExportRecord, number| {
-        if newest.has_replaced(&record, now_ms) {
-            say!("not stored: line {number} is replaced by a later message of its name");
-            return SendOutcome::Skipped;
-        } else if is_finished_series(&record, now_ms) {
-            say!("not stored: line {number} is a series with no occurrence left");
-            return SendOutcome::Skipped;
+    /// Those of the file itself, or else of what earlier runs have left of it.
+    fn of_unsent(given: &Path, now_ms: EpochMs) -> anyhow::Result<Self> {
+        let mut paths = Self::of(given);
+        loop {
+            paths.recover(now_ms)?;
+            if paths.given.exists() {
+                return Ok(paths);
+            } else if !paths.sent.exists() {
+                return Ok(Self::of(given));
+            }
+            paths = Self::of(&paths.rest);
         }
-        send(record, number).await
-    };
-    let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
-    let SendProgress { sent, skipped, unsent, unconfirmed, last_sent, stopped } = progress;
-    if sent == 0 && (unsent > 0 || result.is_err()) {
-        fs::rename(&done, path).with_context(|| done.display().to_string())?;
-        if rest.exists() {
-            fs::remove_file(&rest).with_context(|| rest.display().to_string())?;
+    }
+
+    /// Writes the `FILE.rest` of a run that was killed.
+    fn recover(&self, now_ms: EpochMs) -> anyhow::Result<()> {
+        let Some(progress) = ProgressFile::open_abandoned(&self.progress)? else { return Ok(()) };
+        let states = progress.read()?;
+        // Before the rename, a `FILE.sent` is that of an older file.
+        let was_renamed = self.sent.exists() && !(states.is_empty() && self.given.exists());
+        if was_renamed {
+            let name = self.sent.display();
+            let file = File::open(&self.sent).with_context(|| name.to_string())?;
+            let newest = validate(&file, now_ms).with_context(|| name.to_string())?;
+            self.write_rest(&file, &states, &newest, now_ms)?;
+            if let Some(number) = states.in_doubt() {
+                note!(
+                    "warning: a run ended while sending line {number} of {name}, which may arrive twice"
+                );
+            }
         }
-        note!("0 sent, {unsent} not sent; renamed the file back to {name}");
-        return result.map(|()| false);
+        progress.remove()
     }
-    result.with_context(|| format!("{sent} sent, none after line {last_sent}"))?;
-    if metadata.len() == 0 {
-        note!("warning: {name} is empty; the export that wrote it may have failed");
+
+    /// Copies the messages that remain to be sent, and returns their number.
+    fn write_rest(
+        &self,
+        mut file: &File,
+        states: &LineStates,
+        newest: &HighestStamps,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<usize> {
+        let (disk, draft) = (Disk::default(), temporary(&self.rest));
+        let mut write = || {
+            file.rewind()?;
+            let mut lines = LineReader::new(file)?;
+            let rest = disk.create(&draft)?;
+            let mut writer = BufWriter::new(&rest);
+            let (mut count, mut needs_trailer) = (0, false);
+            while let Some((number, line)) = lines.next_line()? {
+                if states.is_done(number) {
+                    continue;
+                }
+                let (record, is_export) = match parse(number, line, now_ms)? {
+                    ExportEntry::Export(record) => (record, true),
+                    ExportEntry::Backup(record) => (record, false),
+                    ExportEntry::Trailer { .. } => continue,
+                };
+                // The rest may lack the message that has replaced it.
+                if !newest.has_replaced(&record, now_ms) {
+                    count += 1;
+                    needs_trailer |= is_export;
+                    writer.write_all(line)?;
+                    writeln!(writer)?;
+                }
+            }
+            if needs_trailer {
+                writeln!(writer, "{}", trailer(count))?;
+            }
+            writer.flush()?;
+            if count > 0 {
+                disk.publish(&rest, &self.rest)?;
+            }
+            anyhow::Ok(count)
+        };
+        let count = write();
+        // It is gone if it was published.
+        drop(fs::remove_file(&draft));
+        count.with_context(|| format!("cannot write {}", self.rest.display()))
     }
-    let counts = match skipped {
-        0 => format!("{sent} sent"),
-        _ => format!("{sent} sent, {skipped} skipped"),
-    };
-    match unsent {
-        0 => say!("{counts}"),
-        _ => {
-            let retry = ShellCommand::new("send").flag("--from", &rest.to_string_lossy());
+}
+
+#[derive(Default)]
+struct Tally {
+    sent: usize,
+    skipped: usize,
+    failed: usize,
+    /// How many of the sent lines got code 10, 11 or 12.
+    unconfirmed: usize,
+    stop: Option<Stop>,
+}
+
+impl Tally {
+    fn add(&mut self, outcome: SendOutcome) {
+        match outcome {
+            SendOutcome::Failed => self.failed += 1,
+            SendOutcome::Skipped => self.skipped += 1,
+            SendOutcome::Sent | SendOutcome::Unconfirmed | SendOutcome::Early => self.sent += 1,
+        }
+        self.unconfirmed += usize::from(outcome == SendOutcome::Unconfirmed);
+        if outcome == SendOutcome::Early {
+            self.stop = Some(Stop::DeliveredEarly);
+        }
+    }
+}
+
+/// Why a run has ended before the last line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    Interrupted,
+    /// A message was delivered early, and the following ones would be too.
+    DeliveredEarly,
+}
+
+/// A file whose lines are all valid.
+pub(super) struct ValidatedFile {
+    paths: Paths,
+    file: File,
+    is_empty: bool,
+    newest: HighestStamps,
+    now_ms: EpochMs,
+}
+
+impl ValidatedFile {
+    /// Opens the file, or what earlier runs have not sent of it.
+    pub(super) fn open(given: &Path, now_ms: EpochMs) -> anyhow::Result<Self> {
+        if given.extension().is_some_and(|extension| extension == SENT_EXTENSION) {
+            bail!(
+                "{} was already sent, at least in part; leave out .sent to continue, or rename it \
+                 to send all its messages again",
+                given.display()
+            );
+        }
+        let paths = Paths::of_unsent(given, now_ms)?;
+        let (name, rest) = (paths.given.display(), paths.rest.display());
+        let metadata = fs::metadata(&paths.given).with_context(|| match paths.sent.exists() {
+            true => format!("{name} was already sent and renamed to {}", paths.sent.display()),
+            false => name.to_string(),
+        })?;
+        ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
+        ensure!(!paths.rest.exists(), "{rest} is left from an earlier run: move it away first");
+        if paths.given != given {
+            note!("continuing with {name}, which an earlier run has left");
+        }
+        let file = File::open(&paths.given).with_context(|| name.to_string())?;
+        let newest =
+            validate(&file, now_ms).with_context(|| format!("nothing was sent: {name}"))?;
+        Ok(Self { paths, file, is_empty: metadata.len() == 0, newest, now_ms })
+    }
+
+    /// Calls `send` with each record and its line number, until `is_interrupted`. Returns whether
+    /// all were sent as intended.
+    #[expect(clippy::disallowed_methods, reason = "renames a user's file, not a store file")]
+    pub(super) async fn send_all(
+        self,
+        send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
+        is_interrupted: impl FnMut() -> bool,
+    ) -> anyhow::Result<bool> {
+        let Self { paths, file, newest, now_ms, .. } = &self;
+        let name = paths.given.display();
+        let progress = ProgressFile::create(&paths.progress).context("nothing was sent")?;
+        if let Err(err) = fs::rename(&paths.given, &paths.sent) {
+            progress.remove()?;
+            return Err(err).context(format!("nothing was sent: cannot rename {name}"));
+        }
+        note!("renamed {name} to {} to prevent sending it twice", paths.sent.display());
+
+        let mut tally = Tally::default();
+        let result = self.send_lines(send, is_interrupted, &progress, &mut tally).await;
+        let has_rest = tally.failed > 0 || tally.stop.is_some();
+        if tally.sent == 0 && (has_rest || result.is_err()) {
+            fs::rename(&paths.sent, &paths.given)
+                .with_context(|| paths.sent.display().to_string())?;
+            progress.remove()?;
+            note!("0 sent; renamed the file back to {name}");
+            return result.map(|()| false);
+        }
+        let unsent = result.and_then(|()| match has_rest {
+            true => paths.write_rest(file, &progress.read()?, newest, *now_ms),
+            false => Ok(0),
+        });
+        let unsent = unsent
+            .with_context(|| format!("{} sent; repeat the command to continue", tally.sent))?;
+        progress.remove()?;
+        self.report(&tally, unsent);
+        Ok(unsent == 0 && tally.unconfirmed == 0 && tally.stop != Some(Stop::DeliveredEarly))
+    }
+
+    async fn send_lines(
+        &self,
+        mut send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
+        mut is_interrupted: impl FnMut() -> bool,
+        progress: &ProgressFile,
+        tally: &mut Tally,
+    ) -> anyhow::Result<()> {
+        let (mut file, now_ms) = (&self.file, self.now_ms);
+        file.rewind()?;
+        let mut lines = LineReader::new(file)?;
+        while tally.stop.is_none()
+            && let Some((number, line)) = lines.next_line()?
+        {
+            let (ExportEntry::Export(record) | ExportEntry::Backup(record)) =
+                parse(number, line, now_ms)?
+            else {
+                continue;
+            };
+            if is_interrupted() {
+                tally.stop = Some(Stop::Interrupted);
+                break;
+            }
+            let outcome = if self.newest.has_replaced(&record, now_ms) {
+                say!("not stored: line {number} is replaced by a later message of its name");
+                SendOutcome::Skipped
+            } else if is_finished_series(&record, now_ms) {
+                say!("not stored: line {number} is a series with no occurrence left");
+                SendOutcome::Skipped
+            } else {
+                progress.set(number, LineState::Sending)?;
+                send(record, number).await
+            };
+            tally.add(outcome);
+            let has_failed = outcome == SendOutcome::Failed;
+            progress.set(number, if has_failed { LineState::Unsent } else { LineState::Done })?;
+        }
+        Ok(())
+    }
+
+    fn report(&self, &Tally { sent, skipped, unconfirmed, stop, .. }: &Tally, unsent: usize) {
+        if self.is_empty {
+            let name = self.paths.given.display();
+            note!("warning: {name} is empty; the export that wrote it may have failed");
+        }
+        let counts = match skipped {
+            0 => format!("{sent} sent"),
+            _ => format!("{sent} sent, {skipped} skipped"),
+        };
+        if unsent == 0 {
+            say!("{counts}");
+        } else if stop == Some(Stop::Interrupted) {
+            note!("interrupted: {counts}, {unsent} not sent; repeat the command to continue");
+        } else {
+            let retry =
+                ShellCommand::new("send").flag("--from", &self.paths.rest.to_string_lossy());
             note!("{counts}, {unsent} not sent; retry with {retry}");
         }
+        if unconfirmed > 0 {
+            note!(
+                "{unconfirmed} are stored but unconfirmed; run `status`, and check any names with `find --name`"
+            );
+        }
     }
-    if unconfirmed > 0 {
-        note!(
-            "{unconfirmed} are stored but unconfirmed; run `status`, and check any names with `find --name`"
-        );
-    }
-    Ok(unsent == 0 && unconfirmed == 0 && !stopped)
 }
 
 /// A proxy would reject it, however often it is sent.
@@ -170,60 +361,99 @@ fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<HighestStamps> {
     Ok(newest)
 }
 
-async fn send_lines(
-    file: File,
-    rest: &Path,
-    now_ms: EpochMs,
-    mut send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
-    progress: &mut SendProgress,
-) -> anyhow::Result<()> {
-    let keep = |line: &[u8]| {
-        let file = File::options().create(true).append(true).open(rest);
-        let written = file.and_then(|mut file| file.write_all(&[line, b"\n"].concat()));
-        written.with_context(|| rest.display().to_string())
-    };
-    let mut lines = LineReader::new(file)?;
-    let mut needs_trailer = false;
-    while let Some((number, line)) = lines.next_line()? {
-        let (record, is_export) = match parse(number, line, now_ms)? {
-            ExportEntry::Export(record) => (record, true),
-            ExportEntry::Backup(record) => (record, false),
-            ExportEntry::Trailer { .. } => continue,
-        };
-        let outcome =
-            if progress.stopped { SendOutcome::Failed } else { send(record, number).await };
-        progress.stopped |= outcome == SendOutcome::Early;
-        progress.unconfirmed += usize::from(outcome == SendOutcome::Unconfirmed);
-        if outcome == SendOutcome::Failed {
-            progress.unsent += 1;
-            needs_trailer |= is_export;
-            keep(line)?;
-        } else if outcome == SendOutcome::Skipped {
-            progress.skipped += 1;
-        } else {
-            progress.sent += 1;
-            progress.last_sent = number;
-        }
-    }
-    if needs_trailer {
-        keep(trailer(progress.unsent).as_bytes())?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
+    use futures_util::FutureExt;
+
     use super::*;
 
     const NOW: EpochMs = 1_800_000_000_000;
     const EXPORT: &str = include_str!("../../../../tests/suite/compat/89519ed/no-acl.export.jsonl");
+
+    async fn send_all(
+        path: &Path,
+        send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
+    ) -> anyhow::Result<bool> {
+        ValidatedFile::open(path, NOW)?.send_all(send, || false).await
+    }
+
+    fn id_of(record: &ExportRecord) -> String {
+        record.local_id().unwrap().to_owned()
+    }
+
+    fn exported_ids() -> Vec<String> {
+        let id = |line: &str| match parse(0, line.as_bytes(), NOW).unwrap() {
+            ExportEntry::Export(record) => Some(id_of(&record)),
+            _ => None,
+        };
+        EXPORT.lines().filter_map(id).collect()
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_command_continues_when_it_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("a");
+        fs::write(&file, EXPORT).unwrap();
+        let sent = RefCell::new(Vec::new());
+        for (limit, is_complete) in [(0, false), (2, false), (2, false), (5, false), (99, true)] {
+            let send = async |record: ExportRecord, _| {
+                sent.borrow_mut().push(id_of(&record));
+                SendOutcome::Sent
+            };
+            let opened = ValidatedFile::open(&file, NOW).unwrap();
+            let result = opened.send_all(send, || sent.borrow().len() == limit).await;
+            assert_eq!(result.unwrap(), is_complete, "{limit}");
+        }
+        assert_eq!(sent.into_inner(), exported_ids());
+        assert_eq!(fs::read_to_string(dir.path().join("a.sent")).unwrap(), EXPORT);
+        let err = send_all(&file, async |_, _| SendOutcome::Sent).await.unwrap_err().to_string();
+        assert!(err.contains("was already sent and renamed"), "{err}");
+    }
+
+    #[tokio::test]
+    async fn a_killed_command_continues_with_its_failed_and_unanswered_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("a");
+        fs::write(&file, EXPORT).unwrap();
+        let mut killed = Box::pin(send_all(&file, async |_, number| match number {
+            2 => SendOutcome::Failed,
+            4 => std::future::pending().await,
+            _ => SendOutcome::Sent,
+        }));
+        assert!(killed.as_mut().now_or_never().is_none());
+        let err = send_all(&file, async |_, _| SendOutcome::Sent).await.unwrap_err().to_string();
+        assert!(err.starts_with("another run is sending this file"), "{err}");
+        drop(killed);
+
+        let mut sent = Vec::new();
+        let send = async |record: ExportRecord, _| {
+            sent.push(id_of(&record));
+            SendOutcome::Sent
+        };
+        assert!(send_all(&file, send).await.unwrap());
+        let ids = exported_ids();
+        assert_eq!(sent, [&ids[1..2], &ids[3..]].concat());
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "only a.sent and a.rest.sent");
+    }
+
+    #[tokio::test]
+    async fn a_kill_before_the_rename_does_not_revive_an_older_file() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [("a", EXPORT), ("a.sent", EXPORT), ("a.progress", "")] {
+            fs::write(dir.path().join(name), text).unwrap();
+        }
+        assert!(send_all(&dir.path().join("a"), async |_, _| SendOutcome::Sent).await.unwrap());
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+    }
 
     #[tokio::test]
     async fn an_unconfirmed_line_fails_the_command_but_is_not_offered_again() {
         let dir = tempfile::tempdir().unwrap();
         let [file, rest] = ["a", "a.rest"].map(|name| dir.path().join(name));
         fs::write(&file, EXPORT).unwrap();
-        assert!(!send_all(&file, NOW, async |_, _| SendOutcome::Unconfirmed).await.unwrap());
+        assert!(!send_all(&file, async |_, _| SendOutcome::Unconfirmed).await.unwrap());
         assert!(!file.exists() && !rest.exists());
     }
 
@@ -232,26 +462,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [file, rest, last] = ["a", "a.rest", "a.rest.rest"].map(|name| dir.path().join(name));
         fs::write(&file, EXPORT).unwrap();
-        assert!(!send_all(&file, NOW, async |_, _| SendOutcome::Failed).await.unwrap());
+        assert!(!send_all(&file, async |_, _| SendOutcome::Failed).await.unwrap());
         assert!(file.exists() && !rest.exists());
 
         let send =
             async |_, number| if number <= 2 { SendOutcome::Failed } else { SendOutcome::Sent };
-        assert!(!send_all(&file, NOW, send).await.unwrap());
-        let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
-        assert!(err.contains("was already sent and renamed"), "{err}");
+        assert!(!send_all(&file, send).await.unwrap());
         fs::write(&file, EXPORT).unwrap();
-        let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
+        let err = send_all(&file, send).await.unwrap_err().to_string();
         assert!(err.contains("left from an earlier run"), "{err}");
 
-        assert!(!send_all(&rest, NOW, async |_, _| SendOutcome::Early).await.unwrap());
+        assert!(!send_all(&rest, async |_, _| SendOutcome::Early).await.unwrap());
         let expected = format!("{}\n{}\n", EXPORT.lines().nth(1).unwrap(), trailer(1));
         assert_eq!(
             fs::read_to_string(&last).unwrap(),
             expected,
             "must stop after an early delivery"
         );
-        assert!(send_all(&last, NOW, async |_, _| SendOutcome::Sent).await.unwrap());
+        assert!(send_all(&last, async |_, _| SendOutcome::Sent).await.unwrap());
     }
 
     #[test]

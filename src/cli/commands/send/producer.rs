@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use rand::Rng;
+use rand::seq::IndexedRandom;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::named::{blocked_report, describe_applied, describe_blocked};
@@ -29,15 +32,18 @@ use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
-use crate::remoting::route::{BrokerId, QueueMapping, broker_addresses, queues};
+use crate::remoting::route::{
+    BrokerId, QueueData, QueueMapping, broker_addresses, queues, write_queues,
+};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::NOTHING_STORED;
-use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
+use crate::timers::export_format::{ExportRecord, NEW_TOPIC_QUEUES, TEMPLATE_TOPIC};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::{UpstreamError, address_server};
+use crate::util::random::new_rng;
 
 /// A message that is due this soon may be due by the time it arrives.
 const EARLY_TOLERANCE_MS: i64 = 5_000;
@@ -154,7 +160,29 @@ impl Producer {
         record: ExportRecord,
         now_ms: EpochMs,
     ) -> anyhow::Result<PreparedSend> {
-        let to = self.destination(&record).await.map_err(|err| self.explain_lookup(err))?;
+        let to = self.destination(&record).await?;
+        self.prepare_for(to, record, now_ms).await
+    }
+
+    /// Like [`Self::prepare`], for a new message, which has no broker or queue of its own.
+    pub(super) async fn prepare_for_any_queue(
+        &mut self,
+        record: ExportRecord,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<PreparedSend> {
+        let send = Send::of(&record.send.header).context("not a send request")?;
+        let topic = String::from_utf8_lossy(send.topic()).into_owned();
+        let route = self.route_body(&topic).await?;
+        let to = random_destination(&route, &mut new_rng())?;
+        self.prepare_for(to.with_context(|| no_writable_broker(&topic))?, record, now_ms).await
+    }
+
+    async fn prepare_for(
+        &mut self,
+        to: SendDestination,
+        record: ExportRecord,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<PreparedSend> {
         let due_ms = record.due_ms;
         let mut request = request(record, &to)?;
         if self.is_for_stock_brokers {
@@ -221,15 +249,22 @@ impl Producer {
         })
     }
 
-    fn explain_lookup(&self, err: anyhow::Error) -> anyhow::Error {
-        match err.downcast_ref() {
-            Some(UpstreamError::Closed { .. }) if self.connect_options.tls.is_none() => {
-                anyhow!(
-                    "{err:#} (run `rocketmq-timer-proxy status`; if the proxy requires TLS, add --tls)"
-                )
-            }
-            _ => err,
+    fn explain_lookup(&self, err: UpstreamError) -> anyhow::Error {
+        match err {
+            UpstreamError::Closed { .. } if self.connect_options.tls.is_none() => anyhow!(
+                "{:#} (run `rocketmq-timer-proxy status`; if the proxy requires TLS, add --tls)",
+                anyhow::Error::from(err)
+            ),
+            _ => err.into(),
         }
+    }
+
+    async fn route_body(&mut self, topic: &str) -> anyhow::Result<Bytes> {
+        let route = self.route(topic).await.map_err(|err| self.explain_lookup(err))?;
+        if route.header.code != response::SUCCESS {
+            bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
+        }
+        Ok(route.body)
     }
 
     async fn route(&mut self, topic: &str) -> Result<Command, UpstreamError> {
@@ -251,12 +286,9 @@ impl Producer {
     async fn destination(&mut self, record: &ExportRecord) -> anyhow::Result<SendDestination> {
         let send = Send::of(&record.send.header).context("not a send request")?;
         let topic = String::from_utf8_lossy(send.topic());
-        let route = self.route(&topic).await?;
-        if route.header.code != response::SUCCESS {
-            bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
-        }
-        let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
-        let mapping = QueueMapping::read(&route.body)?;
+        let route = self.route_body(&topic).await?;
+        let (addresses, all) = (broker_addresses(&route)?, queues(&route)?);
+        let mapping = QueueMapping::read(&route)?;
         // A static topic accepts each of its logical queues at one broker.
         let logical = all.iter().find_map(|it| mapping.queue_count(&it.broker));
         let logical = logical.and_then(|count| send.queue_id().max(0).checked_rem(count));
@@ -272,9 +304,7 @@ impl Producer {
             Some(xxh3_64(format!("{}{}{to}", record.broker()?, send.queue_id()).as_bytes()))
         };
         let best = writable.min_by_key(|(it, _)| (is_other(&it.broker), rank(&it.broker)));
-        let (queues, address) = best.with_context(|| {
-            Unsupported(format!("topic {topic} has no writable broker; run `status` for the cause"))
-        })?;
+        let (queues, address) = best.with_context(|| no_writable_broker(&topic))?;
         let queue = logical.unwrap_or(send.queue_id() % queues.write_queues);
         let is_kept = queue == send.queue_id() || send.queue_id() < 0;
         Ok(SendDestination {
@@ -284,6 +314,23 @@ impl Producer {
             is_substitute: !is_kept || logical.is_none() && is_other(&queues.broker),
         })
     }
+}
+
+fn no_writable_broker(topic: &str) -> Unsupported {
+    Unsupported(format!("topic {topic} has no writable broker; run `status` for the cause"))
+}
+
+/// Each writable queue of the route is equally likely.
+fn random_destination(route: &[u8], rng: &mut impl Rng) -> anyhow::Result<Option<SendDestination>> {
+    let mut choices = write_queues(route)?;
+    if queues(route)?.iter().any(QueueData::is_template) {
+        choices.retain(|(_, queue)| *queue < NEW_TOPIC_QUEUES);
+    }
+    let mut addresses = broker_addresses(route)?;
+    Ok(choices.choose(rng).and_then(|(master, queue)| {
+        let (broker, address) = (master.name.clone(), addresses.remove(master)?);
+        Some(SendDestination { broker, address, queue: *queue, is_substitute: false })
+    }))
 }
 
 async fn tested_timers(client: &Client) -> anyhow::Result<UsableTimers> {
@@ -384,6 +431,11 @@ fn with_due_time(properties: Properties<'_>, due_ms: Option<EpochMs>) -> Vec<u8>
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
     use super::*;
 
     #[test]
@@ -400,6 +452,27 @@ mod tests {
             let actual = with_due_time(Properties::new(&wire(before)), due_ms);
             assert_eq!(actual, wire(after), "{before}");
         }
+    }
+
+    #[test]
+    fn a_new_message_can_go_to_every_queue_that_its_topic_has_or_will_have() {
+        let mut rng = StdRng::seed_from_u64(1);
+        // The second is a template, whose copies get fewer queues.
+        for (permission, count) in [(6, 8), (7, NEW_TOPIC_QUEUES)] {
+            let route = format!(
+                r#"{{"brokerDatas":[{{"brokerName":"a","brokerAddrs":{{0:"a:1",1:"a:2"}}}},
+                    {{"brokerName":"b","brokerAddrs":{{0:"b:1"}}}}],
+                "queueDatas":[{{"brokerName":"a","perm":{permission},"writeQueueNums":8}},
+                    {{"brokerName":"b","perm":{permission},"writeQueueNums":8}}]}}"#
+            );
+            let picked = BTreeSet::from_iter((0..300).map(|_| {
+                let to = random_destination(route.as_bytes(), &mut rng).unwrap().unwrap();
+                format!("{} {} {}", to.broker, to.address, to.queue)
+            }));
+            let all = (0..count).flat_map(|id| [format!("a a:1 {id}"), format!("b b:1 {id}")]);
+            assert_eq!(picked, BTreeSet::from_iter(all));
+        }
+        assert!(random_destination(b"{}", &mut rng).unwrap().is_none());
     }
 
     #[test]
