@@ -132,6 +132,16 @@ install_browser() {
     command -v chromium >/dev/null && command -v chromedriver >/dev/null || apt_install chromium chromium-driver
 }
 
+# install_databases: Redis and MariaDB, for tests of the cut-over. These packages have the servers, but no service.
+install_databases() {
+    local -a missing=()
+    command -v redis-check-rdb >/dev/null && command -v redis-cli >/dev/null || missing+=(redis-tools)
+    [[ -x /usr/sbin/mariadbd ]] || missing+=(mariadb-server-core)
+    command -v mysql >/dev/null || missing+=(mariadb-client-core)
+    # They conflict with MySQL, which must not be removed for a test.
+    ((${#missing[@]} == 0)) || apt_install --no-remove "${missing[@]}"
+}
+
 # install_packagers: the tools of deploy/package.sh.
 install_packagers() {
     command -v dpkg-shlibdeps >/dev/null || apt_install dpkg-dev

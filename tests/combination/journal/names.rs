@@ -5,6 +5,7 @@ mod actors;
 pub(super) mod audit;
 mod command_table;
 mod commands;
+mod cut_over;
 mod exchanges;
 mod expired_cancels;
 mod expiry;

@@ -22,6 +22,8 @@ extract_examples() {
     rm -r "$WORK"/examples/{guide/production,guide/spring-boot,reference/recipes,reference/cli}.md
     # The kubernetes suite has these steps, with the addresses of its own cluster.
     rm -r "$WORK/examples/guide/kubernetes.md"
+    # The combination tests run these commands against Redis and MariaDB.
+    rm -r "$WORK/examples/guide/cut-over.md"
     # The interop tests also run these recipes.
     grep -lE '^(void|class) ' "$WORK"/examples/guide/named-messages.md/* | xargs rm
     # CI runs this command.

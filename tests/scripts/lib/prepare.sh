@@ -78,6 +78,7 @@ prepare_everything() {
     compile_go
     export_other_clients "$@"
     install_browser
+    install_databases
     fetch_prometheus
     fetch_validators
     export "${prefix}_GO=$(go_driver)" "${prefix}_CHROMEDRIVER=$(command -v chromedriver)" \

@@ -27,7 +27,7 @@ readonly IDLE_COMBINATION=(directed::upgrade::)
 readonly SLOW_SUITE=(bench:: the_requests_for_a_name_keep_their_order_at_the_gate)
 
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
-readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load:: journal::scale::)
+readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load:: journal::scale:: cut_over::)
 
 readonly EXTENDED_UNIT=(
     # More seeds and crash points for what other tests cover.

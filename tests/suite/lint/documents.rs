@@ -220,6 +220,7 @@ fn guides_name_only_existing_flags() {
         "--set",
         "--reuse-values",
         "--cascade",
+        "--csv",
     ];
     let reference = read("docs/reference/cli.md");
     let flags = |text: &str| -> Vec<String> {
