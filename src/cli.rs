@@ -233,7 +233,8 @@ enum Command {
     Transfer(TransferCommand),
     /// Send a test message, or resend a backup, as a producer.
     ///
-    /// Exit codes: 0 all messages were held or sent, 1 a message failed, was left unsent, or was delivered early.
+    /// Exit codes: 0 all messages were held or sent, 1 a message failed, was left unsent, or was
+    /// delivered early.
     Send(SendArgs),
     /// Check the settings and the environment, before a start or a restart.
     ///
