@@ -29,13 +29,13 @@ use anyhow::anyhow;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
-pub(crate) use self::imports::ImportedName;
+pub(crate) use self::imports::{ImportKind, ImportVerdict, ImportedName, NamedImport};
 use self::open_halves::OpenHalves;
 use self::rounds::{MAX_CONCURRENT_ROUNDS, RoundQueue};
 use self::send::TIMED_OUT;
 pub(crate) use self::send::{Applied, FastResult, FastSearch, Member, NamedSend, NotApplied};
 pub(crate) use self::series::series_checker;
-use self::table::{NameGuard, NameTable};
+use self::table::NameTable;
 pub(crate) use self::transactions::NamedCommit;
 use crate::api::names::{NameResult, NameSearch, NameStep, TopicAndName};
 use crate::dispatch::recent_runs::RecentRuns;
@@ -71,9 +71,11 @@ pub(crate) struct NameService {
     write_rounds: RoundQueue,
     /// For withdrawals that may wait for the result of a delivery.
     due_rounds: RoundQueue,
-    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages,
-    /// imports and searches for endings use it too.
+    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
+    /// and searches for endings use it too.
     commit_rounds: RoundQueue,
+    /// For imports, whose large rounds would delay the requests that shared them.
+    import_rounds: RoundQueue,
 }
 
 impl NameService {
@@ -103,6 +105,7 @@ impl NameService {
             write_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS).lingering_if(has_peers),
             due_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             commit_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
+            import_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
         })
     }
 
@@ -117,13 +120,14 @@ impl NameService {
         self.table.find(of)
     }
 
-    /// Keeps the names' table entries until the store has synced, so lookups can find their holds.
-    fn keep_until_synced(&self, names: Vec<NameGuard>) {
+    /// Keeps guards, such as the table entries of names, until the store has synced. Only then can
+    /// lookups find their holds.
+    pub(crate) fn keep_until_synced(&self, guards: impl Send + 'static) {
         let store = self.timers.store.clone();
         tokio::spawn(async move {
             // After a failure, the store accepts no further send.
             drop(store.sync().await);
-            drop(names);
+            drop(guards);
         });
     }
 

@@ -26,6 +26,7 @@ mod handoff_files;
 mod identity;
 mod import;
 mod import_source;
+mod in_flight;
 mod known_outcome;
 mod lines;
 mod peer_check;
@@ -43,10 +44,12 @@ pub(crate) use self::export_cursor::ExportCursor;
 pub(crate) use self::handoff_files::HandoffFiles;
 pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
-pub(crate) use self::peer_check::{PeerCheck, check as check_import};
+pub(crate) use self::peer_check::PeerCheck;
 pub(crate) use self::reassigner::Reassigner;
 pub(crate) use self::saved_files::SavedFiles;
 pub(crate) use self::target::EvacuationTarget;
+#[cfg(test)]
+pub(crate) use self::{in_flight::InFlight, peer_check::check as check_import};
 use crate::journal::Unavailable;
 use crate::store::{HoldError, LookupError};
 

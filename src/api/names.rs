@@ -250,7 +250,10 @@ pub(crate) struct NameResult {
     /// That of the last message that a withdrawal has found, or that a search was asked for.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ending: Option<NameEnding>,
-    /// A later message may have completed without `ending` showing it.
+    /// If floors are wanted: no message with a floor has completed after this time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) ended_ms: i64,
+    /// A later message may have completed without `ending` or `ended_ms` showing it.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) may_miss_ending: bool,
     /// Set if a message may have been missed, or may still be delivered.
@@ -299,6 +302,7 @@ impl NameResult {
         self.has_open_commit |= other.has_open_commit;
         self.late = self.late.take().or(other.late);
         self.ending = self.ending.max(other.ending);
+        self.ended_ms = self.ended_ms.max(other.ended_ms);
         self.may_miss_ending |= other.may_miss_ending;
         self.undecided = self.undecided.take().or(other.undecided);
         self.is_transferring |= other.is_transferring;
@@ -319,6 +323,7 @@ impl NameResult {
             highest: self.highest.max(second.highest),
             late: self.late.or(second.late),
             ending: self.ending.max(second.ending),
+            ended_ms: self.ended_ms.max(second.ended_ms),
             occurrence: second.occurrence.or(self.occurrence),
             needs_no_withdrawal: self.needs_no_withdrawal && second.needs_no_withdrawal,
             ..second

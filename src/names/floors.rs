@@ -62,7 +62,7 @@ impl NameService {
         Ok(timeout_at(deadline, write).await.map_err(|_| LookupError::Busy)??)
     }
 
-    /// Raises the highest stamp in the result of each step that wants its floor.
+    /// Adds the stored floors to the result of each step that wants them.
     pub(super) async fn find_floors(&self, steps: &[NameStep], results: &mut [NameResult]) {
         let wanted = steps.iter().zip(results).filter(|(step, _)| step.wants_floor());
         let (names, results): (Vec<_>, Vec<_>) =
@@ -74,8 +74,11 @@ impl NameService {
         let floors = Box::pin(self.timers.store.find_floors(&names)).await;
         for (at, result) in results.into_iter().enumerate() {
             match &floors {
-                Ok(times) => {
-                    result.highest = result.highest.max(Stamp { time: times[at], store: 0 })
+                Ok(floors) => {
+                    let floors = &floors[at];
+                    result.highest = result.highest.max(Stamp { time: floors.time, store: 0 });
+                    result.ended_ms = floors.ended_ms;
+                    result.may_miss_ending |= floors.may_be_lost;
                 }
                 Err(cause) => result.include(NameResult::failure(cause)),
             }

@@ -187,7 +187,7 @@ fn count_outcomes(
             }
             ImportOutcome::Refused(cause) => handled.add_reason(cause),
             ImportOutcome::Undecided => {
-                handled.add_reason("the disk has not confirmed a write; retry".to_owned());
+                handled.add_reason("the disk or a peer has not confirmed it; retry".to_owned());
             }
         }
     }

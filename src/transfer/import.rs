@@ -13,15 +13,16 @@ use super::destination::{Destinations, may_create_topic};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
+use super::in_flight::{InFlight, Published};
 use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
-use super::peer_check::PeerCheck;
+use super::peer_check::{self, PeerCheck, PeerOutcomes};
 use super::{TransferError, cancel_records};
-use crate::api::transfer::{ImportOutcome, ImportResult};
+use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome, ImportResult};
 use crate::domain::actor::{Actor, Means};
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::journal::Journal;
-use crate::names::NameService;
+use crate::names::{ImportedName, NameService, NamedImport};
 use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::remoting::message_id;
@@ -50,12 +51,21 @@ pub(crate) struct Importer {
     observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
     permit: Semaphore,
+    in_flight: InFlight,
     /// The result of the latest attempt of [`Self::recover`].
     recovery: watch::Sender<Option<Result<(), String>>>,
 }
 
 /// A message without an outcome yet, and the position of its line.
 type ImportLine = (usize, ImportedMessage);
+
+/// The named messages of a request that are pending, each with the position of its line.
+#[derive(Default)]
+struct PendingNames {
+    new: Vec<(usize, ImportedName)>,
+    /// Those that were pending before, here or at a peer.
+    known: Vec<(usize, NamedImport)>,
+}
 
 /// The messages of one request.
 #[derive(Default)]
@@ -111,6 +121,7 @@ impl Importer {
             journal,
             observe_mode,
             permit: Semaphore::new(1),
+            in_flight: InFlight::default(),
             recovery: watch::Sender::new(None),
         }
     }
@@ -240,23 +251,38 @@ impl Importer {
             {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
-            match source {
+            let names = match source {
                 ImportSource::Handoff { store, sequence } => {
-                    self.receive(lines, &destinations, (store, sequence), &mut results).await?
+                    self.receive(lines, &destinations, (store, sequence), &mut results).await?;
+                    PendingNames::default()
                 }
-                _ if lines.is_empty() => {}
-                _ => {
-                    let known = self.find_known(&lines, source, Some(&peers)).await?;
-                    self.hold_new(lines, known, &destinations, source, &mut results).await?;
+                ImportSource::File { .. } if lines.is_empty() => PendingNames::default(),
+                ImportSource::File { again } => {
+                    self.hold_file(lines, &destinations, again, &peers, &mut results).await?
                 }
-            }
+            };
             if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
                 journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
             }
+            // Only now, so that a crash cannot leave a name without a message.
+            let unfinished = self.replace_earlier(names).await;
+            if !peers.ignores_missing {
+                for position in unfinished {
+                    results[position].outcome = ImportOutcome::Undecided;
+                }
+            }
             Ok(results)
         };
         spawn_boxed(work).await.map_err(|_| HoldError::Closed)?
+    }
+
+    /// Responds to a peer that is about to import these messages.
+    pub(crate) async fn check(
+        &self,
+        request: &ImportCheck,
+    ) -> Result<ImportChecked, TransferError> {
+        peer_check::check(&self.timers, &self.in_flight, request).await
     }
 
     /// Takes the cancel records of an evacuating proxy. Returns when they are durable.
@@ -342,8 +368,8 @@ impl Importer {
             .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
             .await?;
         let source = ImportSource::Handoff { store, sequence };
-        let known = self.find_known(&lines, source, None).await?;
-        self.hold_new(lines, known, destinations, source, results).await?;
+        let known = self.find_known(&lines, &identities_of(&lines), source, None, false).await?;
+        self.hold_new(lines, known, destinations, source, None, results).await?;
         if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
             receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
             self.files.write_receipt(store, receipt).await?;
@@ -386,34 +412,46 @@ impl Importer {
         Ok(receipt)
     }
 
-    /// What this proxy knows about each message, and for a file also what its peers know.
+    async fn hold_file(
+        &self,
+        lines: Vec<ImportLine>,
+        destinations: &Destinations,
+        again: bool,
+        peers: &PeerCheck,
+        results: &mut [ImportResult],
+    ) -> Result<PendingNames, TransferError> {
+        let (source, messages) = (ImportSource::File { again }, identities_of(&lines));
+        // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
+        // finds its messages.
+        let (published, at_peers) = peers.publish_and_ask(&self.in_flight, &messages, again).await;
+        let known = self
+            .find_known(&lines, &messages, source, Some(at_peers), peers.ignores_missing)
+            .await?;
+        self.hold_new(lines, known, destinations, source, Some(published), results).await
+    }
+
+    /// What this proxy knows about each message, combined with what its peers know.
     async fn find_known(
         &self,
         lines: &[ImportLine],
+        messages: &[MessageIdentity],
         source: ImportSource,
-        peers: Option<&PeerCheck>,
+        at_peers: Option<PeerOutcomes>,
+        ignores_peers: bool,
     ) -> Result<Vec<Known>, TransferError> {
-        let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
-        let ignores_peers = peers.as_ref().is_some_and(|it| it.ignores_missing);
-        // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
-        // finds its messages.
-        let at_peers = match (source, peers) {
-            (ImportSource::File { again }, Some(peers)) => Some(peers.ask(&messages, again).await),
-            _ => None,
-        };
-        let mut known = known_outcome::find(&self.timers, &messages, source).await?;
+        let mut known = known_outcome::find(&self.timers, messages, source).await?;
         let is_needed = known.iter().any(|it| it.outcome.is_none());
         let outcomes = at_peers.filter(|result| is_needed || result.is_ok()).transpose()?;
         for (known, outcome) in known.iter_mut().zip(outcomes.into_iter().flatten()) {
             // A peer may know what has become of a message that this proxy cannot account for.
-            if matches!(known.outcome, None | Some(ImportOutcome::Refused(_))) {
-                known.outcome = outcome.or(known.outcome.take());
+            if !matches!(known.outcome, Some(ImportOutcome::Known(_))) {
+                known.outcome = ImportOutcome::most_certain(outcome, known.outcome.take());
             }
         }
         // Skip this for a peer's messages, which every replace in the group has already covered.
         if !source.is_peer(&self.peers) {
-            let holds = lines.iter().map(|(_, it)| &it.hold);
-            known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)
+            let messages = lines.iter().map(|(_, it)| it);
+            known_outcome::add_replaced(&self.names, messages, &mut known, source, ignores_peers)
                 .await?;
         }
         Ok(known)
@@ -425,15 +463,20 @@ impl Importer {
         known: Vec<Known>,
         destinations: &Destinations,
         source: ImportSource,
+        published: Option<Published>,
         results: &mut [ImportResult],
-    ) -> Result<(), TransferError> {
+    ) -> Result<PendingNames, TransferError> {
         self.files.record_activity().await?;
-        let (mut submitted, mut names) = (Vec::new(), Vec::new());
+        let (mut submitted, mut names) = (Vec::new(), PendingNames::default());
         let is_from_peer = source.is_peer(&self.peers);
-        for ((position, ImportedMessage { hold, .. }), Known { outcome, matches, name }) in
-            lines.into_iter().zip(known)
-        {
+        for ((position, message), known) in lines.into_iter().zip(known) {
+            let Known { outcome, skipped, matches, name } = known;
+            let (kind, hold) = (source.kind_of(&message), message.hold);
             if let Some(outcome) = outcome {
+                if matches!(outcome, ImportOutcome::Known(Some(_))) {
+                    names.known.extend(NamedImport::of(&hold, kind).map(|it| (position, it)));
+                }
+                results[position].skipped = skipped;
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
@@ -445,16 +488,19 @@ impl Importer {
                     self.brokers.new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
                 }
                 let original_id = hold.original_id();
-                let submit = || self.timers.store.submit_async(hold);
+                let submit = |hold: Hold| self.timers.store.submit_async(hold);
                 let stored = match &name {
-                    Some(name) => name.unless_withdrawn(submit),
-                    None => Some(submit()),
+                    Some(name) => name.unless_withdrawn(hold, submit),
+                    None => Ok(submit(hold)),
                 };
                 match stored {
-                    Some(outcome) => submitted.push((position, original_id, outcome)),
-                    None => results[position].outcome = ImportOutcome::Known(None),
+                    Ok(outcome) => submitted.push((position, original_id, outcome)),
+                    Err(reason) => {
+                        results[position].outcome = ImportOutcome::Known(None);
+                        results[position].skipped = Some(reason);
+                    }
                 }
-                names.extend(name);
+                names.new.extend(name.map(|it| (position, it)));
             }
         }
         let mut written = Vec::with_capacity(submitted.len());
@@ -474,16 +520,27 @@ impl Importer {
             self.timers.store.previews().end_all();
         }
         // The source drops its copy on this response, so `--flush async` is not enough.
-        let is_synced = self.sync().await.is_ok();
-        if !is_synced {
-            self.names.keep_imported_until_synced(names);
-        }
-        if is_synced && self.brokers.new_topics.wait_saved().await {
+        if self.sync().await.is_err() {
+            // The messages may still be stored, and no lookup finds them until then.
+            self.names.keep_until_synced((std::mem::take(&mut names.new), published));
+        } else if self.brokers.new_topics.wait_saved().await {
             for (position, id) in written {
                 results[position].outcome = ImportOutcome::Held(message_id::short(id.0));
             }
         }
-        Ok(())
+        names.new.retain(|(at, _)| matches!(results[*at].outcome, ImportOutcome::Held(_)));
+        Ok(names)
+    }
+
+    /// Returns the positions of the lines whose name may still have an earlier message.
+    async fn replace_earlier(&self, names: PendingNames) -> Vec<usize> {
+        let (mut positions, new): (Vec<_>, Vec<_>) = names.new.into_iter().unzip();
+        let (known_positions, known): (Vec<_>, Vec<_>) = names.known.into_iter().unzip();
+        positions.extend(known_positions);
+        let mut may_remain = self.names.withdraw_replaced(&new).await;
+        drop(new);
+        may_remain.extend(self.names.finish_interrupted(&known).await);
+        positions.into_iter().zip(may_remain).filter_map(|(at, it)| it.then_some(at)).collect()
     }
 
     /// A copy from an export file takes the due time of the original that it replaces.
@@ -510,6 +567,10 @@ impl Importer {
         timeout(STORE_TIMEOUT, self.timers.store.sync()).await.map_err(|_| LookupError::Busy)??;
         Ok(())
     }
+}
+
+fn identities_of(lines: &[ImportLine]) -> Vec<MessageIdentity> {
+    lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect()
 }
 
 fn parse(body: &[u8], source: ImportSource, timers: &TimerService) -> Page {

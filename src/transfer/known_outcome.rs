@@ -5,17 +5,22 @@ use super::dedup::{self, DuplicateMatch, Duplicates};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use crate::api::changes::Transferred;
-use crate::api::names::TopicAndName;
 use crate::api::transfer::ImportOutcome;
-use crate::names::{ImportedName, NameService};
+use crate::names::{ImportVerdict, ImportedName, NameService, NamedImport};
 use crate::remoting::message_id;
-use crate::store::{HistoryGap, Hold, LookupError};
-use crate::timers::{TimerService, TimerState, text};
+use crate::store::{HistoryGap, LookupError};
+use crate::timers::export_format::ImportedMessage;
+use crate::timers::{TimerService, TimerState};
+
+const MAY_HAVE_ENDED: &str = "cannot tell whether its name was cancelled: a proxy runs release \
+    0.6.0, or has lost cancel records. To hold it anyway, repeat with --again";
 
 /// What this proxy knows about one message.
 pub(super) struct Known {
     /// `None` if the message can be held.
     pub(super) outcome: Option<ImportOutcome>,
+    /// Why its name has made the outcome `Known(None)`.
+    pub(super) skipped: Option<&'static str>,
     pub(super) matches: Vec<DuplicateMatch>,
     /// Set if its name has been searched.
     pub(super) name: Option<ImportedName>,
@@ -45,6 +50,7 @@ pub(super) async fn find(
     let evidence = cancelled::find(&timers.store, messages, source).await?;
     let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
         outcome: known_outcome(message, &found, evidence, source),
+        skipped: None,
         matches: found.matches,
         name: None,
     };
@@ -157,33 +163,40 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     Some((Rank::Ended, outcome))
 }
 
-/// Counts a named message as known if a later request has replaced it. Rejects it if that is
-/// unknown, unless the operator `ignores_peers`.
+/// Counts a named message as known if something later has happened to its name. Rejects it if that
+/// is unknown, unless the operator has accepted the risk.
 pub(super) async fn add_replaced(
     names: &NameService,
-    holds: impl Iterator<Item = &Hold>,
+    messages: impl Iterator<Item = &ImportedMessage>,
     known: &mut [Known],
     source: ImportSource,
     ignores_peers: bool,
 ) -> Result<(), LookupError> {
-    let mut messages = Vec::new();
+    let mut imports = Vec::new();
     let mut named = Vec::new();
-    for (hold, known) in holds.zip(known).filter(|(_, known)| known.outcome.is_none()) {
-        let Some(name) = hold.name() else { continue };
-        let of = TopicAndName { topic: text(&hold.lane.topic), name: name.to_owned() };
-        messages.push((of, hold.stamp()));
-        named.push(known);
+    for (message, known) in messages.zip(known).filter(|(_, known)| known.outcome.is_none()) {
+        if let Some(import) = NamedImport::of(&message.hold, source.kind_of(message)) {
+            imports.push(import);
+            named.push(known);
+        }
     }
-    let replaced =
-        names.find_replaced(&messages, source.is_file()).await.ok_or(LookupError::Busy)?;
-    for (known, (name, is_replaced)) in named.into_iter().zip(replaced) {
+    let judged = names.judge_imports(imports).await.ok_or(LookupError::Busy)?;
+    let again = source == (ImportSource::File { again: true });
+    for (known, (name, verdict)) in named.into_iter().zip(judged) {
         known.name = Some(name);
-        known.outcome = match is_replaced {
-            Ok(true) => Some(ImportOutcome::Known(None)),
-            Err(cause) if !ignores_peers => Some(ImportOutcome::Refused(format!(
+        known.outcome = match verdict {
+            ImportVerdict::Hold => None,
+            ImportVerdict::Incomplete(_) if ignores_peers => None,
+            ImportVerdict::MayHaveEnded if again => None,
+            ImportVerdict::Skip(reason) => {
+                known.skipped = Some(reason);
+                Some(ImportOutcome::Known(None))
+            }
+            ImportVerdict::Incomplete(cause) => Some(ImportOutcome::Refused(format!(
                 "cannot tell whether a later message has replaced it: {cause}"
             ))),
-            Ok(false) | Err(_) => None,
+            ImportVerdict::MayHaveEnded => Some(ImportOutcome::Refused(MAY_HAVE_ENDED.to_owned())),
+            ImportVerdict::Reject(cause) => Some(ImportOutcome::Refused(cause.to_owned())),
         };
     }
     Ok(())

@@ -4,12 +4,16 @@
 //! the two parts of a cancel, and survive it.
 
 use std::future::ready;
+use std::time::Duration;
 
 use hyper::Method;
+use rand::RngExt;
+use tokio::time::sleep;
 
 use super::TransferError;
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
+use super::in_flight::{InFlight, Published};
 use super::known_outcome;
 use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
@@ -19,6 +23,13 @@ use crate::coordinator::Coordinator;
 use crate::peers::{FanOut, Responses};
 use crate::store::Filter;
 use crate::timers::TimerService;
+use crate::util::random::new_rng;
+
+/// How often an import asks while a peer is importing the same messages.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// For each message, the outcome if a peer knows it.
+pub(super) type PeerOutcomes = Result<Vec<Option<ImportOutcome>>, TransferError>;
 
 pub(crate) struct PeerCheck {
     pub(crate) peers: FanOut,
@@ -27,12 +38,30 @@ pub(crate) struct PeerCheck {
 }
 
 impl PeerCheck {
-    /// For each message, the outcome if a peer knows it.
-    pub(super) async fn ask(
+    /// Publishes the messages, and then asks. Two imports that meet both step back for a random time.
+    pub(super) async fn publish_and_ask(
         &self,
+        in_flight: &InFlight,
         messages: &[MessageIdentity],
         again: bool,
-    ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
+    ) -> (Published, PeerOutcomes) {
+        let mut attempts = 0;
+        loop {
+            let published = in_flight.publish(messages);
+            let outcomes = self.ask(messages, again).await;
+            attempts += 1;
+            let has_met =
+                outcomes.as_ref().is_ok_and(|it| it.contains(&Some(ImportOutcome::Undecided)));
+            if !has_met || attempts == MAX_ATTEMPTS {
+                return (published, outcomes);
+            }
+            drop(published);
+            let pause_ms = new_rng().random_range(20..250);
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+    }
+
+    async fn ask(&self, messages: &[MessageIdentity], again: bool) -> PeerOutcomes {
         let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
         if !self.peers.has_peers() {
             return Ok(nothing_known.outcomes);
@@ -76,6 +105,7 @@ fn explain_missing(responses: &Responses<ImportChecked>, count: usize) -> Vec<St
 /// Responds to a peer's [`PeerCheck::ask`]. Changes nothing.
 pub(crate) async fn check(
     timers: &TimerService,
+    in_flight: &InFlight,
     request: &ImportCheck,
 ) -> Result<ImportChecked, TransferError> {
     let messages: Option<Vec<_>> =
@@ -85,6 +115,10 @@ pub(crate) async fn check(
     )?;
     timers.store.check_none_set_aside(&Filter::default().due_ms)?;
     let source = ImportSource::File { again: request.again };
+    let is_in_flight = in_flight.find(&messages);
     let known = known_outcome::find(timers, &messages, source).await?;
-    Ok(ImportChecked { outcomes: known.into_iter().map(|it| it.outcome).collect() })
+    let outcomes = known.into_iter().zip(is_in_flight).map(|(known, is_in_flight)| {
+        known.outcome.or(is_in_flight.then_some(ImportOutcome::Undecided))
+    });
+    Ok(ImportChecked { outcomes: outcomes.collect() })
 }

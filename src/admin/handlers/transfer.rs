@@ -117,7 +117,7 @@ pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChe
             drop(journal.await_recovery().await);
         }
     }
-    Ok(Json(transfer::check_import(&api.timers, &request).await?))
+    Ok(Json(api.importer.check(&request).await?))
 }
 
 pub(crate) async fn cancels(State(api): Api, body: Bytes) -> Result<String, Problem> {

@@ -38,7 +38,21 @@ pub(crate) struct CancelMatches {
     unrecorded: Vec<CancelRecord>,
 }
 
+/// What the stored floors of a name say.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NameFloors {
+    /// The time of the highest one, or zero.
+    pub(crate) time: u64,
+    /// The latest time at which one of their messages can have completed, or zero.
+    pub(crate) ended_ms: EpochMs,
+    pub(crate) may_be_lost: bool,
+}
+
 impl CancelMatches {
+    fn has_lost_floors(&self, now_ms: EpochMs) -> bool {
+        self.horizon.own_ms.max(self.horizon.imported_ms) > now_ms
+    }
+
     pub(crate) fn of(&self, key: MessageKey) -> &[CancelRecord] {
         self.by_key.get(&key).map_or(&[], Vec::as_slice)
     }
@@ -100,11 +114,11 @@ impl Store {
         Ok(matches)
     }
 
-    /// For each topic and name, the time of its highest floor, or zero.
+    /// Returns one result for each topic and name.
     pub(crate) async fn find_floors(
         &self,
         names: &[(&str, &str)],
-    ) -> Result<Vec<u64>, LookupError> {
+    ) -> Result<Vec<NameFloors>, LookupError> {
         // The floor of a message that has just been delivered may still be queued. A full disk
         // could block the sync.
         if self.rejection().is_none() {
@@ -112,8 +126,13 @@ impl Store {
         }
         let key_of = |(topic, name): &(&str, &str)| CancelRecord::name_key(topic.as_bytes(), name);
         let matches = self.find_cancels(names.iter().map(key_of).collect()).await?;
-        let highest = |key| matches.of(key).iter().filter_map(CancelRecord::floor_time).max();
-        Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
+        let may_be_lost = matches.has_lost_floors(self.shared.history.now_ms());
+        let summary = |records: &[CancelRecord]| NameFloors {
+            time: records.iter().filter_map(CancelRecord::floor_time).max().unwrap_or(0),
+            ended_ms: records.iter().filter_map(CancelRecord::ended_by_ms).max().unwrap_or(0),
+            may_be_lost,
+        };
+        Ok(names.iter().map(|name| summary(matches.of(key_of(name)))).collect())
     }
 
     /// For each topic and name, how its last message has completed. Also returns whether a floor
@@ -131,7 +150,7 @@ impl Store {
         let matches = self.find_cancels(names.iter().map(key_of).collect()).await?;
         let now_ms = self.shared.history.now_ms();
         let last = |key| matches.of(key).iter().filter_map(|it| it.ending(now_ms)).max();
-        let has_lost_floors = matches.horizon.own_ms.max(matches.horizon.imported_ms) > now_ms;
+        let has_lost_floors = matches.has_lost_floors(now_ms);
         Ok((names.iter().map(|name| last(key_of(name))).collect(), has_lost_floors || !can_sync))
     }
 

@@ -52,6 +52,18 @@ impl CancelRecord {
         self
     }
 
+    /// The latest time at which its message can have completed. `None` unless it is the floor of a
+    /// message.
+    pub(in crate::store) fn ended_by_ms(&self) -> Option<EpochMs> {
+        match self.cause {
+            CancelCause::Floor { fate: Some(_), ended_s: 0, .. } => Some(EpochMs::MAX),
+            CancelCause::Floor { fate: Some(_), ended_s, .. } => {
+                Some(i64::from(ended_s) * 1_000 + 999)
+            }
+            _ => None,
+        }
+    }
+
     /// `None` unless it is the floor of a message.
     pub(in crate::store) fn ending(&self, now_ms: EpochMs) -> Option<NameEnding> {
         let CancelCause::Floor { time, fate: Some(fate), ended_s } = self.cause else {
@@ -104,6 +116,14 @@ mod tests {
             assert_eq!([NOW, NOW + CURRENT_FOR_MS].map(fate_at), [fate, later]);
         }
         assert_eq!(floor(7).ending(NOW), None);
+    }
+
+    #[test]
+    fn the_end_of_a_message_is_never_too_early() {
+        let delivered = floor(7).with_fate(Fate::Delivered, NOW + 500);
+        assert_eq!(delivered.ended_by_ms(), Some(NOW + 999));
+        assert_eq!(delivered.without_completion_time().ended_by_ms(), Some(EpochMs::MAX));
+        assert_eq!(floor(7).ended_by_ms(), None);
     }
 
     #[test]

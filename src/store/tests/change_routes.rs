@@ -19,7 +19,7 @@ use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, With
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::domain::stamp::Stamp;
-use crate::names::NameService;
+use crate::names::{ImportKind, ImportVerdict, NameService, NamedImport};
 use crate::overrides::store::OverrideStore;
 use crate::peers::{PeerNetwork, Peers};
 use crate::remoting::command::Command;
@@ -392,16 +392,19 @@ fn a_withdrawal_covers_the_message_of_a_file_between_its_search_and_its_hold() {
     block_on(async {
         let (store, names) = (&table.fixture.store, table.services());
         store.wait_ready(tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();
-        for (is_file, is_held) in [(true, false), (false, true)] {
-            let of = TopicAndName { topic: "T".into(), name: is_file.to_string() };
-            let messages = [(of.clone(), Stamp { time: 1, store: 1 })];
-            let (name, is_replaced) =
-                names.find_replaced(&messages, is_file).await.unwrap().remove(0);
-            assert!(!is_replaced.unwrap());
-            let below = Stamp { time: 2, store: 1 };
+        for (kind, is_held) in
+            [(ImportKind::Line, false), (ImportKind::Row, false), (ImportKind::Handoff, true)]
+        {
+            let of = TopicAndName { topic: "T".into(), name: format!("{kind:?}") };
+            let mut imported = hold(DUE, b"x");
+            imported.set_name(&of.name, Stamp { time: 1_000_000, store: 1 });
+            let messages = vec![NamedImport::of(&imported, kind).unwrap()];
+            let (name, verdict) = names.judge_imports(messages).await.unwrap().remove(0);
+            assert_eq!(verdict, ImportVerdict::Hold);
+            let below = Stamp { time: 2_000_000, store: 1 };
             let withdrawal = NameWithdrawal::new(below, WithdrawalCause::Replace, Actor::default());
             names.run_here(&[NameStep::new(of, NameAction::Withdraw(withdrawal))]).await;
-            assert_eq!(name.unless_withdrawn(|| ()).is_some(), is_held);
+            assert_eq!(name.unless_withdrawn(imported, drop).is_ok(), is_held);
         }
     });
     table.fixture.close();

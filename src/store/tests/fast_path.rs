@@ -12,7 +12,9 @@ use crate::api::names::TopicAndName;
 use crate::disk::DiskOp;
 use crate::domain::stamp::Stamp;
 use crate::intercept::cancel_outcome::CancelOutcome;
-use crate::names::{Applied, FastResult, FastSearch, Member, NameService, NamedSend};
+use crate::names::{
+    Applied, FastResult, FastSearch, ImportKind, Member, NameService, NamedImport, NamedSend,
+};
 use crate::util::deadline::Deadline;
 
 const NAME: &str = "order-1";
@@ -165,12 +167,13 @@ fn a_hold_withdraws_a_message_that_a_concurrent_request_has_stored_after_its_sea
 #[test]
 fn the_name_of_an_import_stays_in_use_until_its_sync_has_ended() {
     run(async |names| {
-        let of = TopicAndName { topic: "T".into(), name: NAME.into() };
-        let found = names.service.find_replaced(&[(of, Stamp { time: 1, store: 1 })], true).await;
-        let imported = found.unwrap().into_iter().map(|(name, _)| name).collect();
+        let mut line = hold(DUE, b"x");
+        line.set_name(NAME, Stamp { time: 1, store: 1 });
+        let messages = vec![NamedImport::of(&line, ImportKind::Line).unwrap()];
+        let imported = names.service.judge_imports(messages).await.unwrap();
         names.sync.set(true);
         let unsynced = names.store().submit_async(hold(DUE, b"x"));
-        names.service.keep_imported_until_synced(imported);
+        names.service.keep_until_synced(imported);
         tokio::task::yield_now().await;
         let is_in_use = async || names.search(names.begin_hold()).await.is_none();
         let was_in_use = is_in_use().await;
@@ -222,7 +225,7 @@ fn a_cancel_stores_its_floor_after_a_named_half_message() {
         tokio::time::resume();
 
         assert_cancelled(&finish(names.start(names.begin_cancel().await).await.unwrap()).await);
-        assert!(names.store().find_floors(&[("T", NAME)]).await.unwrap()[0] > half.time);
+        assert!(names.store().find_floors(&[("T", NAME)]).await.unwrap()[0].time > half.time);
     });
 }
 

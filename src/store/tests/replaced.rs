@@ -105,7 +105,10 @@ fn a_floor_lasts_until_the_latest_due_time_of_what_it_has_replaced() {
     roll_the_log(&mut fixture, dir.path());
     fixture.close();
     fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 89 * DAY));
-    let floors = || block_on(fixture.store.find_floors(&[(&topic, "1"), (&topic, "2")])).unwrap();
+    let floors = || {
+        let found = block_on(fixture.store.find_floors(&[(&topic, "1"), (&topic, "2")]));
+        Vec::from_iter(found.unwrap().iter().map(|it| it.time))
+    };
     assert_eq!(floors(), [7, 0]);
     fixture.clock.set_wall(NOW + 92 * DAY);
     wait_until("the expiry", || floors() == [0, 0]);

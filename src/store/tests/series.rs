@@ -77,7 +77,7 @@ fn an_advance_keeps_the_id_clears_maybe_sent_and_writes_no_history_or_floor() {
             assert!(completion_of(&fixture.store, id).is_none());
             let floors =
                 retry_until_ready(|| block_on(fixture.store.find_floors(&[("T", "report")])));
-            assert_eq!(floors, [0]);
+            assert_eq!(floors[0].time, 0);
             if period_ms > HOUR {
                 fixture.flush_to_slots(0);
             }

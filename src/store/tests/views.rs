@@ -211,7 +211,10 @@ fn an_import_does_not_take_a_superseded_record_for_a_held_message() {
             origins: vec![Origin::new(id, &hold).mark],
         };
         let request = ImportCheck { again: true, messages: vec![line] };
-        let check = async || transfer::check_import(test.timers, &request).await.unwrap().outcomes;
+        let in_flight = transfer::InFlight::default();
+        let check = async || {
+            transfer::check_import(test.timers, &in_flight, &request).await.unwrap().outcomes
+        };
         assert!(matches!(check().await[..], [Some(ImportOutcome::Known(Some(_)))]));
         test.set_superseded(true);
         assert_eq!(check().await, [None]);

@@ -10,6 +10,7 @@ mod exchanges;
 mod expired_cancels;
 mod expiry;
 mod heartbeats;
+mod imports;
 mod modes;
 mod network;
 mod order;

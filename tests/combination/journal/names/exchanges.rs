@@ -15,10 +15,10 @@ use crate::wire::Record;
 use crate::wire::response::OK;
 
 /// A pair with journals whose requests to each other are counted.
-struct Pair {
-    test: Test,
+pub(super) struct Pair {
+    pub(super) test: Test,
     /// The link to each side.
-    links: [FaultRelay; 2],
+    pub(super) links: [FaultRelay; 2],
     exchanges: Arc<AtomicI64>,
 }
 
@@ -34,7 +34,7 @@ fn is_exchange(request: &Request) -> bool {
 }
 
 impl Pair {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let mut test = Test::with_journals(Setup::default());
         test.group.configure_pair();
         let link_to = |side: Side| {

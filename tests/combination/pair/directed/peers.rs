@@ -275,9 +275,10 @@ fn an_import_restores_nothing_that_a_peer_holds_or_has_cancelled() {
             pair.wait_for("the import", |pair| import(pair, "").status == 200);
             let response = import(pair, query);
             let mut lines: Vec<_> = response.body.lines().collect();
-            lines.sort_unstable();
-            assert!(lines[0].starts_with("known"), "{response:?}");
-            assert!(lines[1].starts_with("refused") && lines[1].contains("holds it"), "{lines:?}");
+            assert!(lines.iter().all(|it| it.starts_with("known")), "{response:?}");
+            // Only the line of the pending message has its id.
+            lines.retain(|it| it.split(' ').count() == 3);
+            assert_eq!(lines.len(), 1, "{response:?}");
         }
         pair.kill(A);
         let response = import(pair, "");

@@ -109,6 +109,7 @@ pub(super) fn wordings_of(word: &str, target: &Target) -> Vec<String> {
         "delivered" | "maybe" | "replaced" | "retired" | "series" | "spelling" | "unknown" => {
             return vec![word.to_owned()];
         }
+        "already" => &["known ", "0 imported, 1 already held"],
         "denied" => &["token"],
         "ends" => &["ends 1 series for good"],
         "hint" => &["also give the topic %RETRY%GROUP"],
