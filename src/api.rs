@@ -20,6 +20,7 @@ pub(crate) mod peers;
 pub(crate) mod problem;
 pub(crate) mod recall;
 pub(crate) mod release;
+pub(crate) mod rows;
 pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod status;
@@ -48,6 +49,7 @@ pub(crate) mod path {
     pub(crate) const NAMES: &str = "/api/v1/names";
     pub(crate) const EXPORT: &str = "/api/v1/export";
     pub(crate) const IMPORT: &str = "/api/v1/import";
+    pub(crate) const IMPORT_ROWS: &str = "/api/v1/import/rows";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";
     pub(crate) const IMPORT_FILE: &str = "/api/v1/import/file";
     pub(crate) const IMPORT_CHECK: &str = "/api/v1/import/check";

@@ -33,6 +33,7 @@
 //! - `names`: replace, keep and cancel by name, across peers.
 //! - `journal`: copies of held messages on their brokers, leases and takeover.
 //! - `transfer`: export, import and evacuation.
+//! - `rows`: imports the timers of another system like sends.
 //! - `overrides`: the saved state that a group shares: pauses, limits, redirects and the roster.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
 //! - `admin`: the HTTP server for health checks, metrics, the console and the admin API.
@@ -98,6 +99,7 @@ mod overload;
 mod overrides;
 mod peers;
 pub mod remoting;
+mod rows;
 pub mod session;
 mod setup;
 pub mod shutdown;

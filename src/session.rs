@@ -207,7 +207,7 @@ impl SessionShared {
         self.closed_brokers.subscribe()
     }
 
-    fn is_ordered(&self, send: &Command) -> bool {
+    pub(crate) fn is_ordered(&self, send: &Command) -> bool {
         is_ordered(send, &self.parts.policy.ordered_topics, &self.parts.ordered.borrow())
     }
 

@@ -19,6 +19,7 @@ pub(super) mod overrides;
 pub(super) mod peers;
 pub(super) mod range_cancel;
 mod retry_fallback;
+pub(super) mod rows;
 pub(super) mod selection;
 pub(super) mod selection_confirm;
 mod selection_cursor;
@@ -41,6 +42,7 @@ use crate::api::problem::Problem;
 use crate::coordinator::CancelRounds;
 use crate::names::NameService;
 use crate::peers::{Extent, Peers};
+use crate::rows::RowImporter;
 use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, SavedFiles};
 
@@ -55,6 +57,7 @@ pub(crate) struct AdminServices {
     pub(crate) cancels: Arc<CancelRounds>,
     pub(crate) names: Arc<NameService>,
     pub(crate) importer: Arc<Importer>,
+    pub(crate) rows: RowImporter,
     pub(crate) evacuation: EvacuatorHandle,
     pub(crate) saved_files: Arc<SavedFiles>,
     pub(crate) expired: Arc<ExpiredMessages>,

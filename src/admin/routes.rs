@@ -14,8 +14,8 @@ use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, journal,
-    messages, names, overrides, peers, range_cancel, selection, selection_confirm, series, status,
-    transactions, transfer,
+    messages, names, overrides, peers, range_cancel, rows, selection, selection_confirm, series,
+    status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -39,6 +39,7 @@ use crate::api::overrides::{
 use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
+use crate::api::rows::RowsQuery;
 use crate::api::selection::{
     CancelSelectionQuery, RescheduleSelectionQuery, SearchQuery, SelectionChanged, SelectionFound,
     SelectionQuery,
@@ -48,8 +49,8 @@ use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations,
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, MigrationReport, MigrationRequest, MigrationReserved, ResolveQuery,
-    SavedFileQuery,
+    ImportChecked, ImportQuery, ImportedLines, MigrationReport, MigrationRequest,
+    MigrationReserved, ResolveQuery, SavedFileQuery,
 };
 use crate::overrides::Overrides;
 use crate::peers::Extent;
@@ -240,6 +241,17 @@ fn transfer_routes() -> Vec<Route> {
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES)
+            .slow(),
+        Route::new(Post, path::IMPORT_ROWS, rows::import)
+            .named(
+                "importRows",
+                "import timers of another system, as sends at the time of its dump",
+            )
+            .extent(Extent::AllMessages)
+            .query::<RowsQuery>()
+            .text_body(JSON_LINES)
+            .returns::<ImportedLines>()
             .limits(BodyLimits::MESSAGES)
             .slow(),
         Route::new(Post, path::IMPORT_CHECK, transfer::check)

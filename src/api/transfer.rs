@@ -9,7 +9,6 @@ use super::Merge;
 
 /// For how long every floor is certain to be found. A floor is kept for an hour; the rest allows
 /// for clocks and a running import.
-#[expect(dead_code)]
 pub(crate) const MAX_JUDGED_AGE_MS: i64 = 55 * 60_000;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -191,6 +190,10 @@ impl ImportedLine {
 
     pub(crate) fn rejected(reason: impl fmt::Display) -> Self {
         Self { status: ImportStatus::Rejected, id: None, reason: Some(reason.to_string()) }
+    }
+
+    pub(crate) fn undecided(reason: impl fmt::Display) -> Self {
+        Self { status: ImportStatus::Undecided, id: None, reason: Some(reason.to_string()) }
     }
 }
 

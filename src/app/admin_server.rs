@@ -27,6 +27,7 @@ use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
 use crate::peers::claims::SavedClaims;
+use crate::rows::RowImporter;
 use crate::setup::{ClockMonitor, SetupMonitor};
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, SavedFiles};
@@ -95,6 +96,7 @@ impl App {
             timers,
             cancels,
             names,
+            rows: self.row_importer(&importer),
             importer,
             evacuation,
             saved_files,
@@ -119,6 +121,11 @@ impl App {
         ));
         self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
         importer
+    }
+
+    fn row_importer(&self, importer: &Arc<Importer>) -> RowImporter {
+        let history = self.context.settings.history;
+        RowImporter::new(Arc::clone(importer), Arc::clone(&self.sessions), history)
     }
 
     fn expired_messages(&self, importer: &Arc<Importer>) -> Arc<ExpiredMessages> {

@@ -60,7 +60,6 @@ pub(crate) struct ImportedMessage {
 
 impl ImportedMessage {
     /// A new message, which the importer recognizes whenever it is made from the same `seed`.
-    #[expect(dead_code)]
     pub(crate) fn derived(mut hold: Hold, seed: &[u8]) -> Self {
         assert!(!hold.has_origin(), "a new message has no former owner");
         let origin = Origin::new(derived_id(seed), &hold);

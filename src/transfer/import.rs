@@ -199,7 +199,6 @@ impl Importer {
     }
 
     /// Imports new messages like the lines of a file. One result for each, in order.
-    #[expect(dead_code)]
     pub(crate) async fn import_messages(
         self: Arc<Self>,
         messages: Vec<ImportedMessage>,

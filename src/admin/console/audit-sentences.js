@@ -63,6 +63,7 @@ const ACTIONS = {
   },
   "PUT overrides": "merge another proxy's overrides",
   "POST import": "import messages",
+  "POST import/rows": ({ dryRun }) => (dryRun === "true" ? "validate the rows of a dump" : "import the rows of a dump"),
   "POST import/check": "check an import",
   "POST import/cancels": "import the cancels of an evacuation",
   "POST import/file": "take a stopping peer's file of saved messages",

@@ -513,6 +513,8 @@ export const zh = {
   "retry all parked messages": "重试全部已搁置的消息",
   "merge another proxy's overrides": "合并另一个定时代理的人工干预",
   "import messages": "导入消息",
+  "import the rows of a dump": "导入转储文件中的行",
+  "validate the rows of a dump": "校验转储文件中的行",
   "check an import": "检查待导入的消息",
   "import the cancels of an evacuation": "导入迁移中的取消记录",
   "take a stopping peer's file of saved messages": "接收正在停止的对等定时代理所保存的消息文件",

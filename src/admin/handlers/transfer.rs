@@ -97,7 +97,7 @@ pub(crate) async fn import(
 }
 
 /// Decodes an export that a shell or an editor has saved. Invalid lines get their own errors.
-fn as_utf8(body: Bytes) -> Result<Bytes, Problem> {
+pub(super) fn as_utf8(body: Bytes) -> Result<Bytes, Problem> {
     if !text_file::is_utf16(&body) {
         return Ok(body.slice_ref(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body)));
     }

@@ -16,6 +16,7 @@ mod network;
 mod order;
 mod outcomes;
 mod peers;
+mod rows;
 mod saved_expired;
 mod saved_files;
 mod seeded;

@@ -81,8 +81,23 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "rows",
+        &[
+            "admission",
+            "remoting",
+            "store",
+            "upstream",
+            "intercept",
+            "peers",
+            "timers",
+            "transfer",
+            "session",
+        ],
+    ),
+    (
         "admin",
         &[
+            "rows",
             "overload",
             "overrides",
             "remoting",
@@ -111,6 +126,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "namesrv",
             "dispatch",
             "session",
+            "rows",
             "admin",
             "peers",
             "timers",

@@ -1,9 +1,8 @@
 //! The flags of `export`, `import`, `evacuate` and `migrate`.
 
-use std::path::PathBuf;
-
 use clap::Subcommand;
 
+use super::import::ImportArgs;
 use super::migrate::MigrateArgs;
 use crate::cli::selection_flags::SelectionArgs;
 use crate::cli::value_parsers::host_port;
@@ -22,27 +21,20 @@ pub(crate) enum TransferCommand {
         #[command(flatten)]
         selection: SelectionArgs,
     },
-    /// Restore messages from an export file.
+    /// Restore messages from an export file, or import the timers of another system.
     ///
-    /// Safe to repeat: messages that this proxy holds are skipped, and so are those that it or a
-    /// peer has delivered or cancelled. Messages that a peer holds are rejected. Proxies outside
-    /// --peers are not checked. Prints each message's id in the file and at this proxy.
+    /// Safe to repeat: messages that this proxy or a peer holds, has delivered or has cancelled are
+    /// skipped. Proxies outside --peers are not checked. For an export, it prints each message's id
+    /// in the file and in the group.
     ///
-    /// Exit codes: 0 success, 1 failed, a message was rejected or the file is incomplete.
+    /// With --due, the file is a dump from Redis, SQL or a spreadsheet. Each row counts as a send at
+    /// the time --as-of, so a later send, cancel or delivery of its name wins. It prints each row
+    /// that is skipped or rejected, with the reason.
+    ///
+    /// Exit codes: 0 success, 1 failed, interrupted, a message was rejected or the file is
+    /// incomplete.
     #[command(visible_alias = "restore")]
-    Import {
-        /// File written by `export` [default: stdin].
-        file: Option<PathBuf>,
-        /// Also import messages that were transferred to another proxy, or whose cancel records are
-        /// missing, and ignore peers that give no result. Use only if the messages are known to be
-        /// lost.
-        #[arg(long)]
-        again: bool,
-        /// Import although a peer is unreachable. Messages that it has cancelled are restored, and
-        /// those that it holds become duplicates.
-        #[arg(long)]
-        ignore_peers: bool,
-    },
+    Import(Box<ImportArgs>),
     /// Transfer all pending messages to another proxy.
     ///
     /// Use it to retire a proxy, after pointing its clients to the target. Messages keep their ids;

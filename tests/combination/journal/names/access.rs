@@ -13,11 +13,11 @@ use crate::scenario::{HOUR, Kind, Send, Setup};
 use crate::wire::Packet;
 use crate::wire::response::{ILLEGAL, OK};
 
-fn with_acl() -> Test {
+pub(super) fn with_acl() -> Test {
     Test::new(Setup { broker_acl: true, ..Setup::default() })
 }
 
-fn use_acl_file(test: &mut Test) {
+pub(super) fn use_acl_file(test: &mut Test) {
     let dir = test.group.members[A].settings.dir.clone();
     fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
     test.group.flags(A).extend(["--acl=file".to_owned(), format!("--acl-dir={}", dir.display())]);

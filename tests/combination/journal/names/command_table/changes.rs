@@ -147,7 +147,8 @@ fn addition(new: &Pending, target: &Target) -> Change {
     } else if new.is_series() {
         Change::new("SERIES", details).stated_as(&[&format!("repeats from {due}")])
     } else {
-        Change::new("HELD", details).stated_as(&[&format!("held until {due}"), "1 imported"])
+        let by_send = format!("held until {due}");
+        Change::new("HELD", details).stated_as(&[&by_send, "1 imported", r#""status":"imported""#])
     }
 }
 

@@ -27,13 +27,17 @@ const READ_ONLY: [&str; 13] = [
 ];
 /// Flags that do not decide what kind of change a command makes.
 const COMMON_FLAGS: &str = "admin admin-ca help json local-time settings token-file topic";
-const NEUTRAL_FLAGS: [(&str, &str); 11] = [
+const NEUTRAL_FLAGS: [(&str, &str); 12] = [
     ("audit", "namesrv since access-key secret-key-file"),
     ("cancel", "tag expect from sent-from sent-to client contains no-backup"),
     ("evacuate", "ids"),
     ("export", "from to tag sent-from sent-to client contains series"),
     ("find", "tag"),
     ("forecast", "step from to"),
+    (
+        "import",
+        "name due body tag keys property as-of zone format columns access-key secret-key-file",
+    ),
     ("list", "from state limit after tag sent-from sent-to client contains series"),
     ("migrate", "tls access-key secret-key-file"),
     ("pause", "reason"),

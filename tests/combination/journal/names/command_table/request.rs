@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::fixture::Fixture;
 use super::table::Column;
 use super::target::Target;
+use crate::child_guard::now_ms;
 use crate::command::Output;
 use crate::http::Request;
 use crate::journal::{A, Side, TOPIC};
@@ -78,6 +79,10 @@ impl Fixture {
                 let trailer = r#"{"messages":1,"complete":true}"#;
                 fs::write(&file, format!("{}\n{trailer}\n", target.first_line)).unwrap();
                 command.arg(file);
+            } else if word == "{dump}" {
+                let file = member.settings.dir.join(format!("{}.dump", target.key));
+                fs::write(&file, row_of(target)).unwrap();
+                command.arg(file);
             } else {
                 command.arg(self.fill_in(word, target));
             }
@@ -104,6 +109,7 @@ impl Fixture {
             ("{reservation}", target.reservation.to_string()),
             ("{ids}", json!(target.reserved_ids).to_string()),
             ("{line}", target.first_line.clone()),
+            ("{row}", row_of(target)),
         ];
         let mut text = template.to_owned();
         for (placeholder, value) in values {
@@ -111,6 +117,15 @@ impl Fixture {
         }
         text
     }
+}
+
+/// A row with the target's name, from a dump that was taken before the target was sent.
+fn row_of(target: &Target) -> String {
+    let row = json!({
+        "topic": target.topic, "dueMs": target.later_ms, "body": "row",
+        "properties": {"SCHEDULE_NAME": target.name}, "acceptedMs": now_ms() - 600_000,
+    });
+    row.to_string()
 }
 
 /// Keeps what a later request of the cell may need.

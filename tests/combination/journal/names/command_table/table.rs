@@ -124,8 +124,10 @@ pub(super) fn wordings_of(word: &str, target: &Target) -> Vec<String> {
         "refused" => &["refused ", "1 rejected"],
         "rule" => &["repeat     1d", r#""repeat":"1d""#],
         "skip" => &["only for the occurrence", r#""skip":true"#],
+        "skipped" => &["1 skipped", r#""status":"skipped""#],
         "stalls" => &["skips this occurrence", "a pause skips that occurrence"],
         "use-run" => &["`run "],
+        "valid" => &["1 valid"],
         "warns" => &["warning"],
         _ => panic!("the table has the unknown word {word:?}"),
     };
