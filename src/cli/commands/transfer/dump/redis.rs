@@ -34,12 +34,14 @@ pub(super) fn check_pairs(text: &str, is_declared: bool) -> anyhow::Result<()> {
     let mut are_alike = true;
     for pair in pairs(text) {
         let Pair { member, score, .. } = pair?;
-        are_alike &= member.len() == score.len() && str::from_utf8(&member).is_ok_and(is_digits);
+        are_alike &= member.len() == score.len()
+            && member.get(..2) == score.as_bytes().get(..2)
+            && str::from_utf8(&member).is_ok_and(is_digits);
     }
     // Numeric ids can pass for times.
     ensure!(
         is_declared || !are_alike,
-        "members and scores are numbers of one length, as if WITHSCORES were missing: dump with \
+        "members and scores are similar numbers, as if WITHSCORES were missing: dump with \
          {COMMAND}, or if you did, add --format redis"
     );
     Ok(())

@@ -201,8 +201,9 @@ fn a_redis_dump_without_all_its_scores_is_refused() {
     ] {
         assert_fails(text, &[&REDIS], expected);
     }
-    let alike = "1000000007\n1799413200\n";
-    assert_eq!(bodies(alike, &[&REDIS, &["--format", "redis"]]), ["1 1000000007"]);
+    assert_eq!(bodies("1000000007\n1799413200\n", &[&REDIS]), ["1 1000000007"]);
+    let alike = "1700000007\n1799413200\n";
+    assert_eq!(bodies(alike, &[&REDIS, &["--format", "redis"]]), ["1 1700000007"]);
 }
 
 #[test]
