@@ -250,9 +250,15 @@ pub(crate) struct NameResult {
     /// That of the last message that a withdrawal has found, or that a search was asked for.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ending: Option<NameEnding>,
-    /// If floors are wanted: no message with a floor has completed after this time.
+    /// If floors are wanted: the latest completion that one of them records.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ended_ms: i64,
+    /// If floors are wanted: one of them lacks the time of its completion.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_untimed_ending: bool,
+    /// If floors are wanted: the latest reschedule of a pending message.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) rescheduled_ms: i64,
     /// A later message may have completed without `ending` or `ended_ms` showing it.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) may_miss_ending: bool,
@@ -303,6 +309,8 @@ impl NameResult {
         self.late = self.late.take().or(other.late);
         self.ending = self.ending.max(other.ending);
         self.ended_ms = self.ended_ms.max(other.ended_ms);
+        self.has_untimed_ending |= other.has_untimed_ending;
+        self.rescheduled_ms = self.rescheduled_ms.max(other.rescheduled_ms);
         self.may_miss_ending |= other.may_miss_ending;
         self.undecided = self.undecided.take().or(other.undecided);
         self.is_transferring |= other.is_transferring;
@@ -324,6 +332,8 @@ impl NameResult {
             late: self.late.or(second.late),
             ending: self.ending.max(second.ending),
             ended_ms: self.ended_ms.max(second.ended_ms),
+            has_untimed_ending: self.has_untimed_ending || second.has_untimed_ending,
+            rescheduled_ms: self.rescheduled_ms.max(second.rescheduled_ms),
             occurrence: second.occurrence.or(self.occurrence),
             needs_no_withdrawal: self.needs_no_withdrawal && second.needs_no_withdrawal,
             ..second

@@ -78,6 +78,7 @@ impl NameService {
                     let floors = &floors[at];
                     result.highest = result.highest.max(Stamp { time: floors.time, store: 0 });
                     result.ended_ms = floors.ended_ms;
+                    result.has_untimed_ending = floors.has_untimed_ending;
                     result.may_miss_ending |= floors.may_be_lost;
                 }
                 Err(cause) => result.include(NameResult::failure(cause)),

@@ -3,7 +3,7 @@
 
 mod rules;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use self::rules::judge;
 pub(crate) use self::rules::{ImportKind, ImportVerdict};
@@ -155,12 +155,20 @@ impl NameService {
         // The search can miss both messages of a concurrent replace. The table entry records it.
         let names: Vec<_> = messages.iter().map(|it| self.table.enter(it.of.clone())).collect();
         let results = self.search_for_imports(&messages).await?;
-        let mut earlier_lines = HashMap::<_, Stamp>::new();
+        let mut highest_in_page = HashMap::<TopicAndName, Stamp>::new();
+        for message in &messages {
+            let highest = highest_in_page.entry(message.of.clone()).or_default();
+            *highest = message.stamp.max(*highest);
+        }
+        let mut seen = HashSet::new();
         let mut judged = Vec::with_capacity(messages.len());
         for ((message, name), mut found) in messages.into_iter().zip(names).zip(results) {
-            let in_page = earlier_lines.entry(message.of.clone()).or_default();
-            found.highest = found.highest.max(name.floor()).max(*in_page);
-            *in_page = message.stamp.max(*in_page);
+            found.highest = found.highest.max(name.floor());
+            // The page's first message with the highest stamp counts as pending for the others.
+            let in_page = highest_in_page[&message.of];
+            if in_page > message.stamp || !seen.insert(message.of.clone()) {
+                found.highest = found.highest.max(in_page);
+            }
             let verdict = judge(message.kind, message.stamp, &found);
             judged.push((ImportedName::new(message, name, &found), verdict));
         }

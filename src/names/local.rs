@@ -167,6 +167,10 @@ impl NameService {
             undecided: self.explain_incomplete(target, search.ignores_evacuated),
             ..self.empty_result()
         };
+        if search.wants_floor {
+            let reschedules = records.iter().filter_map(|it| it.held.hold.rescheduling());
+            result.rescheduled_ms = reschedules.map(|it| it.at_ms).max().unwrap_or(0);
+        }
         result.include(running);
         result.include(migrated_result(target, search));
         self.include_series(&mut result, records);

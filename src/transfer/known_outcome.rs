@@ -13,7 +13,8 @@ use crate::timers::export_format::ImportedMessage;
 use crate::timers::{TimerService, TimerState};
 
 const MAY_HAVE_ENDED: &str = "cannot tell whether its name was cancelled: a proxy runs release \
-    0.6.0, or has lost cancel records. To hold it anyway, repeat with --again";
+    0.6.0, has lost cancel records, or has one without a time from that release or an evacuation. \
+    Upgrade any such proxy first. To hold it anyway, repeat with --again";
 
 /// What this proxy knows about one message.
 pub(super) struct Known {

@@ -1,15 +1,13 @@
 //! Decides whether to hold an imported message, given the search for its name. Does no I/O.
 
 use crate::api::names::NameResult;
-use crate::clock::EpochMs;
 use crate::domain::stamp::Stamp;
 
 const REPLACED: &str = "a later request has replaced or cancelled it";
 const CHANGED_AFTER_DUMP: &str = "its name was sent or cancelled after the dump";
 const SAME_DUMP: &str = "its name was already imported with this --as-of";
 const ENDED_AFTER_DUMP: &str = "a message of its name was delivered or cancelled after the dump";
-const ENDED_AT_UNKNOWN_TIME: &str =
-    "a message of its name was delivered or cancelled, possibly after the dump";
+const RESCHEDULED_AFTER_DUMP: &str = "the message of its name was rescheduled after the dump";
 const BEING_DELIVERED: &str = "a message of its name is being delivered";
 const MIGRATED: &str =
     "the message with its name was migrated to a 5.x cluster, where it cannot be replaced";
@@ -35,7 +33,7 @@ pub(crate) enum ImportVerdict {
     Skip(&'static str),
     /// The search was incomplete, for this reason.
     Incomplete(String),
-    /// The floor of a message that has ended after the dump may be missing.
+    /// A message of the name may have ended after the dump, although no floor says so.
     MayHaveEnded,
     /// The name has something that a row may not replace.
     Reject(&'static str),
@@ -50,6 +48,7 @@ impl ImportKind {
 
 pub(super) fn judge(kind: ImportKind, stamp: Stamp, found: &NameResult) -> ImportVerdict {
     let is_row = kind == ImportKind::Row;
+    let may_have_ended = found.may_miss_ending || (found.pending == 0 && found.has_untimed_ending);
     let is_superseded = match kind {
         ImportKind::Handoff => found.survivor.is_some_and(|it| it.is_protected && it.stamp > stamp),
         ImportKind::Line | ImportKind::Row => found.highest > stamp,
@@ -64,7 +63,7 @@ pub(super) fn judge(kind: ImportKind, stamp: Stamp, found: &NameResult) -> Impor
         ImportVerdict::Skip(reason)
     } else if let Some(cause) = &found.undecided {
         ImportVerdict::Incomplete(cause.clone())
-    } else if is_row && found.may_miss_ending {
+    } else if is_row && may_have_ended {
         ImportVerdict::MayHaveEnded
     } else {
         ImportVerdict::Hold
@@ -72,17 +71,18 @@ pub(super) fn judge(kind: ImportKind, stamp: Stamp, found: &NameResult) -> Impor
 }
 
 /// For a row whose name has no higher stamp. A message from before the dump leaves a floor below
-/// the row's stamp, even if it ends later.
+/// the row's stamp, even if it ends later. A reschedule keeps its stamp too.
 fn why_outdated(stamp: Stamp, found: &NameResult) -> Option<&'static str> {
+    let dump_ms = (stamp.time / 1_000).cast_signed();
     if found.highest == stamp {
         Some(SAME_DUMP)
+    } else if found.rescheduled_ms >= dump_ms {
+        Some(RESCHEDULED_AFTER_DUMP)
     } else if found.pending > 0 {
         // A floor is then that of a transfer of this message, or of one that it has replaced.
         found.is_due.then_some(BEING_DELIVERED)
-    } else if found.ended_ms == EpochMs::MAX {
-        Some(ENDED_AT_UNKNOWN_TIME)
     } else {
-        (found.ended_ms >= (stamp.time / 1_000).cast_signed()).then_some(ENDED_AFTER_DUMP)
+        (found.ended_ms >= dump_ms).then_some(ENDED_AFTER_DUMP)
     }
 }
 
@@ -91,6 +91,7 @@ mod tests {
     use super::ImportVerdict::{Hold, Incomplete, MayHaveEnded, Reject, Skip};
     use super::*;
     use crate::api::names::{PendingOccurrence, Survivor};
+    use crate::clock::EpochMs;
 
     const DUMP_MS: EpochMs = 1_800_000_000_000;
     const STAMP: Stamp = Stamp { time: DUMP_MS.cast_unsigned() * 1_000, store: 0 };
@@ -102,6 +103,8 @@ mod tests {
         let highest = |highest| NameResult { highest, ..NameResult::default() };
         let ended = |ended_ms| NameResult { ended_ms, ..highest(EARLIER) };
         let occurrence = Some(PendingOccurrence { due_ms: 1, is_rescheduled: false, rule: None });
+        let untimed = |ended_ms| NameResult { has_untimed_ending: true, ..ended(ended_ms) };
+        let rescheduled = |rescheduled_ms| NameResult { pending: 1, rescheduled_ms, ..ended(0) };
         let silent = NameResult::undecided("silent");
         let incomplete = || Incomplete("silent".to_owned());
         for (found, row, line) in [
@@ -110,7 +113,11 @@ mod tests {
             (highest(STAMP), Skip(SAME_DUMP), Hold),
             (ended(DUMP_MS - 1), Hold, Hold),
             (ended(DUMP_MS), Skip(ENDED_AFTER_DUMP), Hold),
-            (ended(EpochMs::MAX), Skip(ENDED_AT_UNKNOWN_TIME), Hold),
+            (untimed(0), MayHaveEnded, Hold),
+            (untimed(DUMP_MS), Skip(ENDED_AFTER_DUMP), Hold),
+            (NameResult { pending: 1, ..untimed(0) }, Hold, Hold),
+            (rescheduled(DUMP_MS - 1), Hold, Hold),
+            (rescheduled(DUMP_MS), Skip(RESCHEDULED_AFTER_DUMP), Hold),
             // The earlier message was handed back after the dump.
             (NameResult { pending: 1, ..ended(DUMP_MS) }, Hold, Hold),
             (NameResult { pending: 1, is_due: true, ..ended(0) }, Skip(BEING_DELIVERED), Hold),

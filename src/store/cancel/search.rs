@@ -43,8 +43,9 @@ pub(crate) struct CancelMatches {
 pub(crate) struct NameFloors {
     /// The time of the highest one, or zero.
     pub(crate) time: u64,
-    /// The latest time at which one of their messages can have completed, or zero.
+    /// The latest completion that they record, or zero.
     pub(crate) ended_ms: EpochMs,
+    pub(crate) has_untimed_ending: bool,
     pub(crate) may_be_lost: bool,
 }
 
@@ -130,6 +131,7 @@ impl Store {
         let summary = |records: &[CancelRecord]| NameFloors {
             time: records.iter().filter_map(CancelRecord::floor_time).max().unwrap_or(0),
             ended_ms: records.iter().filter_map(CancelRecord::ended_by_ms).max().unwrap_or(0),
+            has_untimed_ending: records.iter().any(CancelRecord::is_untimed_ending),
             may_be_lost,
         };
         Ok(names.iter().map(|name| summary(matches.of(key_of(name)))).collect())

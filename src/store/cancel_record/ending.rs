@@ -52,16 +52,21 @@ impl CancelRecord {
         self
     }
 
-    /// The latest time at which its message can have completed. `None` unless it is the floor of a
-    /// message.
+    /// The latest time at which its message can have completed. `None` unless it is a floor that
+    /// records this.
     pub(in crate::store) fn ended_by_ms(&self) -> Option<EpochMs> {
         match self.cause {
-            CancelCause::Floor { fate: Some(_), ended_s: 0, .. } => Some(EpochMs::MAX),
-            CancelCause::Floor { fate: Some(_), ended_s, .. } => {
+            CancelCause::Floor { fate: Some(_), ended_s, .. } if ended_s > 0 => {
                 Some(i64::from(ended_s) * 1_000 + 999)
             }
             _ => None,
         }
+    }
+
+    /// Whether it is a floor from an evacuation or from release 0.6.0, whose message may have
+    /// completed at any time.
+    pub(in crate::store) fn is_untimed_ending(&self) -> bool {
+        matches!(self.cause, CancelCause::Floor { fate: Some(_), ended_s: 0, .. })
     }
 
     /// `None` unless it is the floor of a message.
@@ -122,8 +127,10 @@ mod tests {
     fn the_end_of_a_message_is_never_too_early() {
         let delivered = floor(7).with_fate(Fate::Delivered, NOW + 500);
         assert_eq!(delivered.ended_by_ms(), Some(NOW + 999));
-        assert_eq!(delivered.without_completion_time().ended_by_ms(), Some(EpochMs::MAX));
-        assert_eq!(floor(7).ended_by_ms(), None);
+        let evacuated = delivered.without_completion_time();
+        assert_eq!([evacuated, floor(7)].map(|it| it.ended_by_ms()), [None; 2]);
+        let is_untimed = [delivered, evacuated, floor(7)].map(|it| it.is_untimed_ending());
+        assert_eq!(is_untimed, [false, true, false]);
     }
 
     #[test]

@@ -79,8 +79,8 @@ fn a_name_keeps_its_latest_message_in_any_order_of_exports() {
     let test = Test::journal_pair();
     assert_eq!(test.import_export(A, &[old_a, new_b]), ["held"; 2]);
     assert_eq!(test.import_export(B, &[new_a, old_b]), ["held", "known"]);
-    assert_eq!(test.import_export(B, &[old_c, new_c]), ["held"; 2]);
-    assert_eq!([0, 4].map(|at| test.state(A, &messages[at])), ["replaced"; 2]);
+    assert_eq!(test.import_export(B, &[old_c, new_c]), ["known", "held"]);
+    assert_eq!(test.state(A, &messages[0]), "replaced");
     test.finish(&[&messages[1], &messages[3], &messages[5]]);
 }
 
