@@ -77,8 +77,9 @@ struct Input {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
-    /// Also an empty or damaged file, which the import of an export explains.
     Export,
+    /// An empty or damaged file. The reader that the flags ask for explains it.
+    Unreadable,
     PlainRows,
     NotJson,
 }
@@ -92,12 +93,13 @@ pub(super) async fn run(proxy: &AdminOptions, args: &ImportArgs) -> anyhow::Resu
     match content_of(&bytes) {
         _ if args.rows.has_templates() => {}
         Content::PlainRows => {}
+        Content::Unreadable if args.has_row_flags() => {}
         Content::NotJson => {
             bail!(
                 "{name} is not an export; to import its rows, add --topic, --due, --body and --as-of"
             )
         }
-        Content::Export => {
+        Content::Export | Content::Unreadable => {
             ensure!(
                 !args.has_row_flags(),
                 "{name} looks like an export, which takes only --again and --ignore-peers; to \
@@ -152,7 +154,7 @@ fn open(path: Option<&Path>) -> anyhow::Result<Input> {
 fn content_of(start: &[u8]) -> Content {
     type Object = std::collections::BTreeMap<String, IgnoredAny>;
     const EXPORT_FIELDS: [&str; 3] = ["id", "queue", "messages"];
-    let Ok(mut lines) = LineReader::new(start) else { return Content::Export };
+    let Ok(mut lines) = LineReader::new(start) else { return Content::Unreadable };
     let (mut has_text, mut has_brace) = (false, false);
     while let Ok(Some((_, line))) = lines.next_line() {
         if let Ok(object) = serde_json::from_slice::<Object>(line) {
@@ -162,7 +164,7 @@ fn content_of(start: &[u8]) -> Content {
         has_text = true;
         has_brace |= matches!(line, [b'{' | b'[', ..]) || line.contains(&0);
     }
-    if has_text && !has_brace { Content::NotJson } else { Content::Export }
+    if has_text && !has_brace { Content::NotJson } else { Content::Unreadable }
 }
 
 #[cfg(test)]
@@ -177,8 +179,9 @@ mod tests {
             (r#"{"topic":"T","queue":0}"#, Content::Export),
             (r#"{"messages":0,"complete":true}"#, Content::Export),
             ("nohup: ignoring input\n{\"id\":\"1\"}", Content::Export),
-            (r#"{"id":"1","top"#, Content::Export),
-            ("\n", Content::Export),
+            (r#"{"id":"1","top"#, Content::Unreadable),
+            ("\n", Content::Unreadable),
+            (&format!("[{row}]"), Content::Unreadable),
             (row, Content::PlainRows),
             (&format!("\u{feff}\r\n{row}\r\n"), Content::PlainRows),
             ("order_id,close_at\n7,1800000000", Content::NotJson),
