@@ -21,7 +21,10 @@ impl Test {
 
 /// The export line of each message, from a proxy of another cluster.
 fn exported_elsewhere<const N: usize>(messages: &[Record; N]) -> [Exported; N] {
-    let mut source = Test::single(&[]);
+    let mut source = Test::new(Setup::default());
+    // Each group numbers its stores from 1, so ids would otherwise be shared with the importers.
+    source.group.stores = 50;
+    source.start(A);
     messages.each_ref().map(|message| {
         source.accept(A, message);
         let export = source.group.members[A].endpoint.export(TOPIC);
