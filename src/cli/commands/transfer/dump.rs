@@ -21,7 +21,7 @@ mod unsupported;
 use anyhow::{Context, anyhow, bail, ensure};
 
 use self::due_time::{TimeError, Zone, parse_as_of};
-pub(crate) use self::flags::RowArgs;
+pub(crate) use self::flags::{HEADING, RowArgs};
 use self::formats::{Layout, numbered_lines};
 use self::mapping::{Mapping, MappingError};
 use self::record::Record;

@@ -4,7 +4,7 @@ mod export_file;
 mod pages;
 mod report;
 mod rows;
-mod survey;
+mod summary;
 
 use std::fs::File;
 use std::io::{Cursor, Read, stdin};
@@ -17,7 +17,7 @@ use clap::Args;
 use serde::de::IgnoredAny;
 
 use self::rows::{Overdue, RowOptions};
-use super::dump::{Dump, MAX_DUMP_BYTES, RowArgs};
+use super::dump::{Dump, HEADING, MAX_DUMP_BYTES, RowArgs};
 use crate::acl::ProxyAccount;
 use crate::api::rows::RowsQuery;
 use crate::api::transfer::ImportQuery;
@@ -28,7 +28,6 @@ use crate::util::line_reader::LineReader;
 
 /// How much of the input decides what it is. That is more than a message of a stock broker.
 const START_BYTES: u64 = 8 << 20;
-const HEADING: &str = "Dumps of other systems";
 const OVERDUE: [(&str, Overdue); 2] = [("deliver", Overdue::Deliver), ("skip", Overdue::Skip)];
 
 // No doc comment: clap would use it as the description of the command.
@@ -39,7 +38,7 @@ pub(crate) struct ImportArgs {
 
     /// Also import messages that were transferred to another proxy, or whose cancel records are
     /// missing, and ignore peers that give no result. Use only if the messages are known to be
-    /// lost. For a dump, also import rows that are too old to judge.
+    /// lost. For a dump, also import rows whose cancel or delivery would no longer be known.
     #[arg(long)]
     again: bool,
 

@@ -5,7 +5,7 @@ use clap::Args;
 use crate::cli::value_parsers::one_of;
 use crate::config::Invalid;
 
-const HEADING: &str = "Dumps of other systems";
+pub(crate) const HEADING: &str = "Dumps of other systems";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {

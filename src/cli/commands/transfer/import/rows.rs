@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 
 use super::pages::{self, LineResult, MAX_PAGE_BYTES, status_of};
 use super::report::Report;
-use super::survey::Survey;
+use super::summary::DumpSummary;
 use crate::acl::ProxyAccount;
 use crate::api::client::Request;
 use crate::api::path;
@@ -61,26 +61,26 @@ pub(super) async fn import(
     options: &RowOptions,
 ) -> anyhow::Result<ExitCode> {
     let is_dry_run = options.query.dry_run == Some(true);
-    let survey = Survey::of(dump.rows(), options.now_ms).with_context(|| name.to_owned())?;
+    let summary = DumpSummary::of(dump.rows(), options.now_ms).with_context(|| name.to_owned())?;
     if is_dry_run {
         say!("format: {}", dump.describe_format());
-        survey.print();
+        summary.print();
     }
-    ensure!(!survey.is_too_old || options.query.again == Some(true), DUMP_TOO_OLD);
-    if survey.overdue > 0 && options.overdue.is_none() {
+    ensure!(!summary.is_too_old || options.query.again == Some(true), DUMP_TOO_OLD);
+    if summary.overdue > 0 && options.overdue.is_none() {
         let choice = format!(
             "{} overdue: add --overdue deliver to deliver them at once, or --overdue skip",
-            plural(survey.overdue, "row")
+            plural(summary.overdue, "row")
         );
         ensure!(is_dry_run, "nothing was imported; {choice}");
         note!("note: {choice}");
     }
-    if survey.unnamed > 0 {
-        let rows = plural(survey.unnamed, "row");
+    if summary.unnamed > 0 {
+        let rows = plural(summary.unnamed, "row");
         note!("note: {rows} without a name; no cancel since the dump can stop such a row");
     }
-    let mut report = Report::new(survey.total, is_dry_run);
-    let pager = Pager { rows: dump.rows(), survey: &survey, options };
+    let mut report = Report::new(summary.total, is_dry_run);
+    let pager = Pager { rows: dump.rows(), summary: &summary, options };
     let result = send_all(proxy, pager, &mut report).await;
     report.print();
     result?;
@@ -164,7 +164,7 @@ fn record(rows: Vec<PageRow>, results: PageResults, report: &mut Report) -> anyh
 /// The second pass over a dump.
 struct Pager<'a> {
     rows: Box<dyn Iterator<Item = anyhow::Result<DumpRow>> + 'a>,
-    survey: &'a Survey,
+    summary: &'a DumpSummary,
     options: &'a RowOptions,
 }
 
@@ -188,7 +188,7 @@ impl Pager<'_> {
     /// The line for the proxy, or the result of a row that is not sent.
     fn encode(&self, line: usize, mut row: Row) -> Result<Vec<u8>, ImportedLine> {
         let RowOptions { overdue, account, now_ms, .. } = self.options;
-        if let Some(other) = self.survey.replacing_line(line, &row) {
+        if let Some(other) = self.summary.replacing_line(line, &row) {
             return Err(ImportedLine::skipped(format!("line {other} has the same name")));
         }
         if *overdue == Some(Overdue::Skip) && row.due_ms <= *now_ms {

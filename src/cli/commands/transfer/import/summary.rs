@@ -24,12 +24,12 @@ struct NamedRow {
 
 /// Its counts and times leave out invalid rows, and those that another row replaces.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct DumpSummary {
     /// All rows.
     pub(super) total: usize,
     pub(super) unnamed: usize,
     pub(super) overdue: usize,
-    /// Whether a named row is too old to judge.
+    /// Whether a named row is so old that a cancel of its name would no longer be known.
     pub(super) is_too_old: bool,
     /// The earliest and the latest.
     due_ms: Option<(EpochMs, EpochMs)>,
@@ -37,32 +37,32 @@ pub(super) struct Survey {
     names: HashMap<u128, NamedRow>,
 }
 
-impl Survey {
+impl DumpSummary {
     pub(super) fn of(
         rows: impl Iterator<Item = anyhow::Result<DumpRow>>,
         now_ms: EpochMs,
     ) -> anyhow::Result<Self> {
-        let (mut survey, mut names) = (Self::default(), HashMap::<u128, NamedRow>::new());
+        let (mut summary, mut names) = (Self::default(), HashMap::<u128, NamedRow>::new());
         for row in rows {
             let DumpRow { line, row } = row?;
-            survey.total += 1;
+            summary.total += 1;
             let Ok(row) = row else { continue };
             if let Some(key) = name_key(&row) {
                 let new = NamedRow { accepted_ms: row.accepted_ms, line, due_ms: row.due_ms };
                 names.entry(key).and_modify(|old| *old = new.max(*old)).or_insert(new);
             } else {
-                survey.unnamed += 1;
-                survey.add_due_time(row.due_ms, now_ms);
+                summary.unnamed += 1;
+                summary.add_due_time(row.due_ms, now_ms);
             }
-            if survey.samples.len() < SAMPLES {
-                survey.samples.push(row);
+            if summary.samples.len() < SAMPLES {
+                summary.samples.push(row);
             }
         }
         for row in names.values() {
-            survey.add_due_time(row.due_ms, now_ms);
-            survey.is_too_old |= row.accepted_ms < now_ms - MAX_JUDGED_AGE_MS;
+            summary.add_due_time(row.due_ms, now_ms);
+            summary.is_too_old |= row.accepted_ms < now_ms - MAX_JUDGED_AGE_MS;
         }
-        Ok(Self { names, ..survey })
+        Ok(Self { names, ..summary })
     }
 
     fn add_due_time(&mut self, due_ms: EpochMs, now_ms: EpochMs) {
@@ -117,12 +117,13 @@ mod tests {
             row("A", "", -3, -MAX_JUDGED_AGE_MS - 1),
         ];
         let valid = rows.iter().cloned().map(Ok).chain([Err("invalid".to_owned())]);
-        let survey = Survey::of((1..).zip(valid).map(|(line, row)| Ok(DumpRow { line, row })), NOW);
-        let survey = survey.unwrap();
-        let replacing = (1..).zip(&rows).map(|(line, row)| survey.replacing_line(line, row));
+        let summary =
+            DumpSummary::of((1..).zip(valid).map(|(line, row)| Ok(DumpRow { line, row })), NOW);
+        let summary = summary.unwrap();
+        let replacing = (1..).zip(&rows).map(|(line, row)| summary.replacing_line(line, row));
         assert_eq!(Vec::from_iter(replacing), [Some(2), None, Some(2), None, None]);
-        assert_eq!((survey.total, survey.unnamed, survey.overdue), (6, 1, 2));
-        assert_eq!(survey.due_ms, Some((NOW - 3, NOW + 5)));
-        assert!(!survey.is_too_old);
+        assert_eq!((summary.total, summary.unnamed, summary.overdue), (6, 1, 2));
+        assert_eq!(summary.due_ms, Some((NOW - 3, NOW + 5)));
+        assert!(!summary.is_too_old);
     }
 }
