@@ -360,6 +360,9 @@ pub(crate) struct Changed {
     /// The backup file of a cancel by time range, in each proxy's data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) saved: Option<String>,
+    /// The id of a bulk cancel's backup at all proxies, which `undo` takes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) undo: Option<String>,
     /// The confirmation tokens that were recognized.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) confirmed: Vec<String>,
@@ -377,6 +380,7 @@ impl Changed {
             more: None,
             due: None,
             saved: None,
+            undo: None,
             confirmed: Vec::new(),
             warning: None,
         }

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use futures_util::future::BoxFuture;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::extract::ApiCall;
 use super::{AdminServices, Reply};
@@ -66,19 +67,38 @@ impl Previewed {
     }
 }
 
+/// The id of a cancel's backup files, unless it saves none. Every proxy gets the same token, in every
+/// step and in a repeated confirm.
+pub(super) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<u64> {
+    (no_backup != Some(true)).then(|| xxh3_64(token.as_bytes()))
+}
+
 /// Cancels the messages of one step. `previewed` is `None` if the token has no part for this proxy.
 pub(super) async fn cancel<P: Protocol>(
     api: &AdminServices,
     call: &ApiCall,
     protocol: &P,
     previewed: Option<&Previewed>,
-    no_backup: Option<bool>,
+    backup_id: Option<u64>,
 ) -> Reply<P::Response> {
-    let action = Action::Cancel { has_backup: no_backup != Some(true) };
-    let confirm = previewed.map(|it| it.confirm(api, call, action));
+    let confirm = previewed.map(|it| it.confirm(api, call, Action::Cancel { backup_id }));
     let copies = CopyChange::new(&api.timers, Operation::Cancel(&call.actor));
     let copies = copies.only(should_cancel_copies);
-    Box::pin(Step { call, protocol, confirm: confirm.as_ref(), copies }.run()).await
+    let step = Step { call, protocol, confirm: confirm.as_ref(), copies };
+    let Json(mut merged) = Box::pin(step.run()).await?;
+    let is_partial = merged.is_partial();
+    let changed = P::changed(&mut merged.body);
+    // A proxy without a result may have saved a file too.
+    if is_partial || may_have_backup(changed) {
+        changed.undo = backup_id.map(|id| format!("{id:016x}"));
+    }
+    Ok(Json(merged))
+}
+
+/// A repeated confirm saves nothing, and reports the messages that the first one has saved.
+fn may_have_backup(changed: &Changed) -> bool {
+    let mut outcomes = changed.results.messages.iter().map(|it| it.outcome);
+    changed.saved.is_some() || outcomes.any(|it| it == Outcome::Cancelled)
 }
 
 /// Moves the messages of one step. `copies_request` makes a peer move their copies.

@@ -66,7 +66,9 @@ async fn cancel_range(api: &AdminServices, call: &ApiCall, id: RequestId) -> Rep
     let range = RangeRequest { api, call, id, query, subject, own };
     if range.query.confirm.is_some() || call.is_forwarded() {
         let previewed = range.own.as_ref().map(|it| &it.previewed);
-        return confirm_step::cancel(api, call, &range, previewed, no_backup).await;
+        let token = range.query.confirm.as_deref();
+        let backup_id = token.and_then(|token| confirm_step::backup_id(token, no_backup));
+        return confirm_step::cancel(api, call, &range, previewed, backup_id).await;
     }
     let mut peers = call.peers.clone();
     let all = Coordinator::new(&mut peers).read(&call.request, || range.preview_here()).await;

@@ -96,7 +96,8 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<SelectionCha
     let subject = Subject { no_backup, ..Subject::of(for_change(selection)?) };
     let request = SelectionRequest::parse(&api, &subject, &query.confirm, query.cursor.as_deref())?;
     let previewed = request.previewed()?;
-    confirm_step::cancel(&api, &call, &request, previewed.as_ref(), query.no_backup).await
+    let backup_id = confirm_step::backup_id(&query.confirm, query.no_backup);
+    confirm_step::cancel(&api, &call, &request, previewed.as_ref(), backup_id).await
 }
 
 pub(crate) async fn reschedule(State(api): Api, call: ApiCall) -> Reply<SelectionChanged> {

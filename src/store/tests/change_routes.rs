@@ -136,7 +136,7 @@ async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
         RangePreview::Empty(changed) => return Some(changed.results),
         RangePreview::Matches { pin, end, .. } => (pin, end),
     };
-    let (action, actor) = (Action::Cancel { has_backup: true }, &Actor::default());
+    let (action, actor) = (Action::Cancel { backup_id: Some(1) }, &Actor::default());
     let confirm = Confirm { timers, selection, pin, handover_mark: Box::new(|| 0), action, actor };
     Some(confirm.run_until(end).await.ok()?.results)
 }

@@ -30,7 +30,10 @@ const ADVANCED: &str = "the previewed occurrence has passed, and the next one wa
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Action {
-    Cancel { has_backup: bool },
+    Cancel {
+        /// Part of the name of each backup file. `None` saves no backup.
+        backup_id: Option<u64>,
+    },
     Shift(Shift),
 }
 
@@ -173,10 +176,9 @@ impl Confirm<'_> {
         let topic = filter.topic.as_deref().unwrap_or_default();
         let targets = [Target::due_times(topic, filter.due_ms.clone())];
         let mut changed = match &self.action {
-            Action::Cancel { has_backup } => {
-                let label = format!("{:016x}-{step}", self.pin.id().0);
-                let backup = has_backup.then_some(label.as_str());
-                self.timers.save_and_cancel(timers, targets, backup, self.actor).await?
+            Action::Cancel { backup_id } => {
+                let label = backup_id.map(|id| format!("{id:016x}-{step}"));
+                self.timers.save_and_cancel(timers, targets, label.as_deref(), self.actor).await?
             }
             Action::Shift(shift) => self.shift(shift, timers, targets).await?,
         };

@@ -237,6 +237,10 @@ impl Render for Changed {
         }
         text.optional("due", self.due.as_ref().map(Text::date));
         text.optional("saved", self.saved.as_ref());
+        text.optional(
+            "undo with",
+            self.undo.as_ref().map(|id| format!("rocketmq-timer-proxy undo {id}")),
+        );
         text.optional("warning", self.warning.as_ref());
         match (self.more, self.by) {
             (Some(true), MatchedBy::Filter) => {

@@ -243,6 +243,7 @@ struct Totals {
 impl Totals {
     fn add(&mut self, step: Changed) {
         self.saved.extend(step.saved);
+        self.shown.body.undo = step.undo.or(self.shown.body.undo.take());
         for result in step.results.messages {
             let count = self.counts.entry(result.outcome).or_default();
             *count += 1;
