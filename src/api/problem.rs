@@ -51,6 +51,9 @@ pub(crate) struct Preview {
     /// The names of the series among the messages. The cancel ends them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) series: Vec<String>,
+    /// How many of the messages have replaced an earlier one.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub(crate) replacing: u64,
     /// The confirmation token for cancelling exactly these messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) confirm: String,
@@ -62,6 +65,7 @@ pub(crate) struct Preview {
 impl Preview {
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.count += other.count;
+        self.replacing = self.replacing.saturating_add(other.replacing);
         self.more |= other.more;
         self.series.extend(other.series);
         self.samples.extend(other.samples);
@@ -69,17 +73,29 @@ impl Preview {
     }
 }
 
+/// What the preview of a cancel says if `count` matches have replaced an earlier message.
+pub(crate) fn replacing_notice(count: u64) -> Option<String> {
+    (count > 0).then(|| {
+        format!(
+            "Matches that have replaced an earlier message: {count}. The cancel leaves their names \
+             without any message. To bring the earlier ones back, import an export that has them \
+             with --restore-replaced, within 55 minutes of the cancel."
+        )
+    })
+}
+
 impl From<Preview> for Problem {
     fn from(preview: Preview) -> Self {
-        let Preview { count, confirm, more, series, .. } = &preview;
+        let Preview { count, confirm, more, series, replacing, .. } = &preview;
         let series = match series.len() {
             0 => String::new(),
             count => format!(" This ends {count} series for good: {}.", first_names(series.iter())),
         };
+        let replacing = replacing_notice(*replacing).map(|it| format!(" {it}")).unwrap_or_default();
         let more = if *more { " (more remain for another request)" } else { "" };
         // Clients match the phrase before the token.
         let detail = format!(
-            "matching messages: {count}{more}.{series} Nothing was cancelled yet: repeat it with confirm={confirm}"
+            "matching messages: {count}{more}.{series}{replacing} Nothing was cancelled yet: repeat it with confirm={confirm}"
         );
         Self { preview: Box::new(preview), ..Self::new(StatusCode::CONFLICT, detail) }
     }

@@ -142,6 +142,9 @@ pub(crate) struct SelectionFound {
     /// Only in a preview: the names of some series of this step.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) series_names: Vec<String>,
+    /// Only in a preview: how many of the matches so far have replaced an earlier message.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) replacing: u64,
     #[serde(flatten)]
     pub(crate) progress: ScanProgress,
     /// Only in the last step of a preview with matches: the token that confirms their change.

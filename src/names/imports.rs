@@ -123,6 +123,9 @@ impl ImportedName {
         if latest_due_ms > hold.latest_due_ms() {
             hold.inherit_latest_due(latest_due_ms);
         }
+        if self.earlier == EarlierMessages::Pending {
+            hold.set_replacing();
+        }
         self.name.unless_withdrawn(stamp, || submit(hold)).ok_or(kind.why_superseded())
     }
 

@@ -142,6 +142,9 @@ impl NameService {
         self.timers.claims.record_named_message(name.of.topic.as_bytes());
         hold.set_name(&name.of.name, stamp);
         hold.inherit_latest_due(found.latest_due_ms);
+        if found.pending > 0 {
+            hold.set_replacing();
+        }
         let held = NamedCommit::Held { latest_due_ms: hold.latest_due_ms() };
         let submit = || self.timers.store.submit_async(hold);
         let Some(stored) = name.unless_withdrawn(stamp, submit) else { return Ok(None) };

@@ -17,6 +17,7 @@
 //! 0x01 p                           a series, whose rule is in its request
 //! 0x01 e :{text}                   the recent runs of a series; 0.4.0 keeps it, and does not index it
 //! 0x01 e ={text}                   who last rescheduled it; 0.5.0 keeps it, and does not index it
+//! 0x01 e <                         it has replaced a message; 0.6.0 keeps it, and does not index it
 //! 0x01 c {offset or hash}         a retry of the message with this log offset or unique key
 //! 0x01 t {text}                    a committed transaction; 0.1.0 wrote `a` and `f` instead
 //! ```
@@ -80,6 +81,7 @@ pub(crate) enum Mark<'a> {
     Series,
     Runs(&'a str),
     Rescheduled(&'a str),
+    Replacing,
     RetryOf(u64),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
@@ -129,6 +131,7 @@ impl<'a> Mark<'a> {
             "b" => number(value).map(Self::FormerBroker),
             "e" if value.starts_with(':') => value.get(1..).map(Self::Runs),
             "e" if value.starts_with('=') => value.get(1..).map(Self::Rescheduled),
+            "e" if value == "<" => Some(Self::Replacing),
             "e" => number(value).map(Self::ExportedBroker),
             "m" => {
                 let mut parts = value.split('.').map(number);
@@ -214,6 +217,7 @@ impl fmt::Display for Mark<'_> {
             Self::Series => write!(f, "{prefix}p"),
             Self::Runs(text) => write!(f, "{prefix}e:{text}"),
             Self::Rescheduled(text) => write!(f, "{prefix}e={text}"),
+            Self::Replacing => write!(f, "{prefix}e<"),
             Self::RetryOf(hash) => write!(f, "{prefix}c{hash:x}"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),
@@ -433,6 +437,7 @@ mod tests {
             "\x01norder-4711",
             "\x01o5.ab",
             "\x01x3e8",
+            "\x01e<",
             "\x01tff.c",
             "\x01a1@b@k",
         ];

@@ -27,6 +27,8 @@ class Tally {
   others = [];
   /** @type {Set<string>} */
   files = new Set();
+  /** The id of the backup at all proxies. @type {string | undefined} */
+  undo;
   /** @type {Merged} */
   missing = {};
   results = 0;
@@ -47,6 +49,7 @@ class Tally {
       if (result.seriesEnded) this.endedSeries++;
     }
     step.saved?.split(", ").forEach((it) => this.files.add(it));
+    this.undo ??= step.undo;
     this.results += step.messages.length;
     this.missing = addMissing(this.missing, step);
     this.isComplete &&= step.complete;
@@ -103,7 +106,7 @@ function backupList(files) {
   const items = [...files].map((it) => html("li", {}, html("code", {}, it.replace("(here)", `(${t("this proxy")})`))));
   return [
     html("h3", {}, t("Backup files")),
-    dim(t("They are in each proxy's data directory. To undo the cancel, resend them with send --from.")),
+    dim(t("They are in each proxy's data directory.")),
     html("ul", { id: "backups" }, ...items),
   ];
 }
@@ -130,14 +133,34 @@ function report(tally, expected) {
     ...limitNotices(tally, expected),
     total > shown && dim(t("Showing {shown} of {total}.", { shown, total })),
     shown > 0 && table(columns, tally.others),
+    tally.undo &&
+      html("p", { id: "undo" }, t("Undo with:"), " ", html("code", {}, `rocketmq-timer-proxy undo ${tally.undo}`)),
     ...backupList(tally.files),
   );
+}
+
+/** @param {number} count @returns {Child[]} */
+function replacingNotices(count) {
+  if (count === 0) return [];
+  return [
+    notice(
+      "warning",
+      t("Matches that have replaced an earlier message: {count}. The cancel leaves their names without any message.", {
+        count,
+      }),
+    ),
+    dim(
+      t(
+        "To bring the earlier ones back, import an export that has them with --restore-replaced, within 55 minutes of the cancel.",
+      ),
+    ),
+  ];
 }
 
 /** @param {SearchStep} found @returns {Child[]} */
 function previewContent(found) {
   if (found.cursor) return [notice("warning", t("The preview was stopped. Nothing has been cancelled."))];
-  const { matched, messages, series = 0, seriesNames = [], lost = [] } = found;
+  const { matched, messages, series = 0, seriesNames = [], replacing = 0, lost = [] } = found;
   const proxies = missingProxies(found);
   const limits = [
     found.warning && notice("warning", found.warning),
@@ -150,6 +173,7 @@ function previewContent(found) {
     dim(t("A cancelled message is never delivered. By default, each proxy first saves its messages to a backup file.")),
     ...limits,
     series > 0 && seriesEndNotice(series, seriesNames),
+    ...replacingNotices(replacing),
     matched > messages.length && dim(t("Showing {shown} of {total}.", { shown: messages.length, total: matched })),
     html("div", { id: "preview" }, table(previewColumns(), messages)),
   ];

@@ -259,6 +259,7 @@ export interface SearchStep extends Merged {
   matched: number;
   series?: number;
   seriesNames?: string[];
+  replacing?: number;
   scanned: number;
   total: number;
   cursor: string | null;
@@ -266,7 +267,7 @@ export interface SearchStep extends Merged {
   warning?: string;
 }
 
-export type CancelStep = Changed & { saved?: string; cursor: string | null };
+export type CancelStep = Changed & { saved?: string; undo?: string; cursor: string | null };
 
 /** What the message table shows. */
 export interface Page extends Messages {

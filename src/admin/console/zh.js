@@ -258,8 +258,12 @@ export const zh = {
   "The cancel is not complete. Repeat it for the remaining messages.": "取消尚未完成。请对剩余的消息再次操作。",
   "Series ended: {count}": "已终止 {count} 条周期消息",
   "Backup files": "备份文件",
-  "They are in each proxy's data directory. To undo the cancel, resend them with send --from.":
-    "它们位于各定时代理的数据目录中。如需撤销取消，请用 send --from 重新发送。",
+  "They are in each proxy's data directory.": "它们位于各定时代理的数据目录中。",
+  "Undo with:": "撤销命令：",
+  "Matches that have replaced an earlier message: {count}. The cancel leaves their names without any message.":
+    "匹配项中有 {count} 条替换过更早的消息。取消后，这些名称下将没有任何消息。",
+  "To bring the earlier ones back, import an export that has them with --restore-replaced, within 55 minutes of the cancel.":
+    "如需找回更早的消息，请在取消后 55 分钟内，用 --restore-replaced 导入包含它们的导出文件。",
   Export: "导出",
   "The file has this proxy's matching messages, with their bodies.": "文件包含本定时代理上匹配的消息及其消息体。",
   "Exported · {messages}": "已导出 · {messages}",

@@ -125,6 +125,7 @@ impl SearchRequest<'_> {
         let body = &mut step.body;
         body.matched = sum(&cursor, |it| it.matched);
         body.series = sum(&cursor, |it| it.series);
+        body.replacing = sum(&cursor, |it| it.replacing);
         body.progress = progress;
         if body.progress.cursor.is_some() {
             return Ok(step);

@@ -73,6 +73,10 @@ impl NamedSend {
                     hold.inherit_latest_due(
                         found[at].latest_due_ms.max(plan.names[at].latest_due_ms),
                     );
+                    // An earlier member of the request may have cancelled the pending messages.
+                    if found[at].pending > 0 && plan.names[at].cancels_below.is_none() {
+                        hold.set_replacing();
+                    }
                     plan.names[at].latest_due_ms = hold.latest_due_ms();
                     plan.holds.push(hold);
                     plan.names[at].current = Some(submitted.clone());

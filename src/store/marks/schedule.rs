@@ -46,6 +46,17 @@ impl Hold {
         }
     }
 
+    /// Whether a message of its name was pending when it was stored.
+    pub(crate) fn has_replaced(&self) -> bool {
+        Mark::all(&self.keys).any(|mark| mark == Mark::Replacing)
+    }
+
+    pub(crate) fn set_replacing(&mut self) {
+        if !self.has_replaced() {
+            self.add_mark(&Mark::Replacing);
+        }
+    }
+
     /// The greatest lateness that the producer accepts.
     pub(crate) fn expiry_ms(&self) -> Option<u64> {
         match self.mark_of_kind(kind::EXPIRY) {

@@ -57,10 +57,11 @@ impl TimerService {
         let holds = records.iter().map(|it| &it.held.hold);
         let series =
             holds.filter(|it| it.is_series()).filter_map(|it| it.name()).map(Into::into).collect();
-        let count = records.len();
+        let replacing = records.iter().filter(|it| it.held.hold.has_replaced()).count() as u64;
+        let (count, more) = (records.len(), end.is_some());
         let first = records.into_iter().take(MAX_SAMPLES);
         let samples = first.map(|it| Timer::from(it).describe(self.now_ms())).collect();
-        let preview = Preview { count, samples, series, more: end.is_some(), ..Preview::default() };
+        let preview = Preview { count, samples, series, replacing, more, ..Preview::default() };
         Ok(RangePreview::Matches { preview, pin, end })
     }
 

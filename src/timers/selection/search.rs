@@ -8,7 +8,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Selection;
-use crate::api::selection::SeriesFilter;
 use crate::clock::EpochMs;
 use crate::store::{
     Found, Hold, LookupError, Loss, Lsn, Place, PreviewId, RecordTest, RequestId, Search,
@@ -73,6 +72,9 @@ pub(crate) struct Progress {
     pub(super) is_confirm: bool,
     pub(crate) matched: u64,
     pub(crate) series: u64,
+    /// The matches that have replaced an earlier message.
+    #[serde(default)]
+    pub(crate) replacing: u64,
     pub(crate) scanned: u64,
     pub(crate) total: u64,
 }
@@ -80,7 +82,16 @@ pub(crate) struct Progress {
 impl Progress {
     pub(super) fn new(before: Lsn, pin: Option<PreviewPin>, total: u64) -> Self {
         let stage = Stage::Records(SearchPosition::first(before));
-        Self { stage, pin, is_confirm: false, matched: 0, series: 0, scanned: 0, total }
+        Self {
+            stage,
+            pin,
+            is_confirm: false,
+            matched: 0,
+            series: 0,
+            replacing: 0,
+            scanned: 0,
+            total,
+        }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -204,10 +215,9 @@ impl TimerService {
     ) -> Result<SearchMatches, LookupError> {
         let Stage::Records(position) = progress.stage else { return Ok(SearchMatches::default()) };
         let mut search = search_of(selection);
-        // To count the series, a preview needs every match.
-        let counts_series =
-            progress.pin.is_some() && selection.criteria.series != SeriesFilter::Exclude;
-        if !counts_series {
+        // For its counts, a preview needs every match.
+        let is_preview = progress.pin.is_some();
+        if !is_preview {
             search = Search { after, limit, max_matches: u64::MAX, ..search };
         }
         let step = self.store.current().search(search, position).await?;
@@ -218,7 +228,9 @@ impl TimerService {
             progress.matched = found.len() as u64;
         }
         let mut series_names = Vec::new();
-        if counts_series {
+        if is_preview {
+            let replacing = found.iter().filter(|it| it.held.hold.has_replaced()).count();
+            progress.replacing = progress.replacing.saturating_add(replacing as u64);
             for hold in found.iter().map(|it| &it.held.hold).filter(|it| it.is_series()) {
                 progress.series = progress.series.saturating_add(1);
                 series_names.extend(hold.name().map(str::to_owned));

@@ -160,7 +160,7 @@ fn a_search_and_a_cancel_show_their_progress_and_can_be_stopped() {
     console.submit();
     let cancelled = |outcome: &str, cursor: &str| {
         let messages = [json!({"id": cursor, "outcome": outcome, "why": TAG})];
-        json!({"messages": messages, "saved": cursor, "complete": true, "cursor": cursor})
+        json!({"messages": messages, "saved": cursor, "undo": "2a", "complete": true, "cursor": cursor})
     };
     page.wait_for_text("dialog .progress", "0 of 5");
     respond(&console, &cancelled("never", "first"));
@@ -172,6 +172,7 @@ fn a_search_and_a_cancel_show_their_progress_and_can_be_stopped() {
     page.wait_for_text("#outcomes", "Not reached · 3 messages");
     page.wait_for_text("#outcomes table", TAG);
     page.wait_for_count("#backups li", 2);
+    page.wait_for_text("#undo", "Undo with: rocketmq-timer-proxy undo 2a");
     console.expect_result("The cancel is not complete.");
     assert_eq!(cursors(&console), json!([null, "first"]));
 

@@ -171,7 +171,7 @@ pub(crate) enum AdminSubcommand {
     /// Cancel held messages by id, key, name or selection.
     ///
     /// With --all, --from or --to, it first prints a preview and a token for --confirm. The proxy
-    /// backs up those messages to cancelled/ in its data directory; `send --from` restores them.
+    /// backs up those messages to cancelled/ in its data directory; `undo` restores them.
     /// Without --all, a time range includes series, and ends after 10000 messages per proxy.
     ///
     /// Exit codes: 0 cancelled, 1 undecided, incomplete or failed (safe to retry), 3 a message was

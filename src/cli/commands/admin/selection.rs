@@ -15,7 +15,7 @@ use super::{Exit, as_flags, print, report};
 use crate::api::changes::{Changed, Outcome, Results};
 use crate::api::client::{Request, Response};
 use crate::api::messages::{ListQuery, MatchedBy, Messages};
-use crate::api::problem::{Problem, Restart};
+use crate::api::problem::{Problem, Restart, replacing_notice};
 use crate::api::selection::{
     CancelSelectionQuery, RescheduleSelectionQuery, ScanProgress, SearchQuery, SelectionChanged,
     SelectionFound, SelectionQuery, WithSelection,
@@ -199,6 +199,9 @@ async fn preview(mut steps: Steps<'_>, query: &SearchQuery) -> anyhow::Result<Ex
         } else {
             format!("This moves the next occurrence of {series} series, such as {names}.")
         });
+    }
+    if is_cancel && let Some(notice) = replacing_notice(all.body.replacing) {
+        text.line(notice);
     }
     if let Some(token) = &confirm {
         text.line(format!(

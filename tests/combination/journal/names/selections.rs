@@ -1,10 +1,12 @@
-//! A confirm of previewed messages that have been withdrawn since.
+//! What the preview and the confirm of a selection report.
+
+use std::ffi::OsString;
 
 use serde_json::Value;
 
 use super::Test;
 use super::sender::{named, unnamed};
-use crate::journal::{A, TOPIC};
+use crate::journal::{A, B, TOPIC};
 use crate::scenario::HOUR;
 
 impl Test {
@@ -48,6 +50,44 @@ fn a_confirm_reports_what_was_cancelled_or_replaced_since_the_preview() {
                 test.accept(A, &named("replaced", "replace", HOUR));
             });
             assert_eq!(outcomes, expected, "{command}");
+        }
+    }
+}
+
+#[test]
+fn a_cancel_counts_the_replacing_messages_and_has_one_backup_id_for_the_group() {
+    let mut test = Test::journal_pair();
+    for (command, range) in [("cancel --all", ""), ("cancel", " --to 2d")] {
+        // A replacing message may be due before or after the one that it replaces.
+        for (at, name, delay_ms) in [
+            (A, "earlier", 2 * HOUR),
+            (B, "earlier", HOUR),
+            (A, "later", HOUR),
+            (A, "later", 2 * HOUR),
+            (B, "new", HOUR),
+        ] {
+            test.accept(at, &named(name, "replace", delay_ms));
+        }
+        let line = format!("{command} --topic {TOPIC}{range}");
+        let mut command = Vec::from_iter(line.split(' '));
+        let preview = test.expect_exit(A, &command, 1);
+        assert!(preview.contains("matching messages: 3."), "{preview}");
+        assert!(preview.contains("have replaced an earlier message: 2."), "{preview}");
+
+        let (_, token) = preview.rsplit_once("--confirm ").unwrap();
+        command.extend(["--confirm", token.trim_end()]);
+        let [id, repeated] = [A, B].map(|at| {
+            let printed = test.expect_exit(at, &command, 0);
+            let mut lines = printed.lines();
+            let id = lines.find_map(|it| it.strip_prefix("undo with: rocketmq-timer-proxy undo "));
+            id.expect(&printed).to_owned()
+        });
+        assert_eq!(id, repeated);
+        for at in [A, B] {
+            let files = std::fs::read_dir(test.group.data_dir(at).join("cancelled")).unwrap();
+            let names = Vec::from_iter(files.map(|it| it.unwrap().file_name()));
+            let has_id = |it: &&OsString| it.to_string_lossy().ends_with(&format!("-{id}-0.jsonl"));
+            assert_eq!(names.iter().filter(has_id).count(), 1, "{id}: {names:?}");
         }
     }
 }
