@@ -20,3 +20,4 @@ pub(crate) mod single_flight;
 pub(crate) mod slowdown;
 pub(crate) mod text;
 pub(crate) mod text_file;
+pub(crate) mod weighted_mean;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::util::slowdown::RequestTimeout;
+use crate::util::weighted_mean::WeightedMean;
 
 /// Clients time out after 3 s, and an admitted request must have the time to finish.
 pub(super) const MAX_HOLD_WAIT: RequestTimeout = RequestTimeout::from_millis(900);
@@ -95,8 +96,7 @@ struct Service {
 /// Of all topics.
 #[derive(Default)]
 struct Totals {
-    load: u64,
-    squared_load: u64,
+    loads: WeightedMean,
     waiting_bytes: usize,
     rejections: usize,
     /// The topics that have waiting requests.
@@ -377,15 +377,13 @@ impl<T> Topic<T> {
 }
 
 impl Totals {
-    /// Whether a load is clearly below half the mean. That is weighted by load, so that many small
-    /// topics do not lower it.
+    /// Whether a load is clearly below half the mean.
     fn is_quiet(&self, load: u64) -> bool {
-        self.load <= LIGHT_LOAD || 2 * (load + 1) * self.load < self.squared_load
+        self.loads.sum() <= u128::from(LIGHT_LOAD) || self.loads.compare_with_half(load + 1).is_lt()
     }
 
     fn add<T>(&mut self, key: TopicKey, topic: &Topic<T>) {
-        self.load += topic.load();
-        self.squared_load += topic.load().pow(2);
+        self.loads.add(topic.load());
         self.waiting_bytes += topic.waiting_bytes;
         self.rejections += topic.recent_rejections();
         if !topic.requests.is_empty() {
@@ -394,8 +392,7 @@ impl Totals {
     }
 
     fn remove<T>(&mut self, key: TopicKey, topic: &Topic<T>) {
-        self.load -= topic.load();
-        self.squared_load -= topic.load().pow(2);
+        self.loads.remove(topic.load());
         self.waiting_bytes -= topic.waiting_bytes;
         self.rejections -= topic.recent_rejections();
         self.by_load.remove(&(topic.load(), key));

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::buffer_pool::CHUNK_BYTES;
 use crate::util::slowdown::RequestTimeout;
+use crate::util::weighted_mean::WeightedMean;
 
 /// Covers several frames of a flood over slow links.
 const HALF_LIFE: RequestTimeout = RequestTimeout::from_secs(5);
@@ -18,32 +19,29 @@ const MAX_TOPICS: usize = 10_000;
 #[derive(Debug)]
 pub(super) struct TopicDemand {
     /// By the hash of the topic's name.
-    bytes: HashMap<u64, u128>,
-    sum: u128,
-    sum_of_squares: u128,
+    bytes: HashMap<u64, u64>,
+    mean: WeightedMean,
     halved_at: Instant,
 }
 
 impl TopicDemand {
     pub(super) fn new(now: Instant) -> Self {
-        Self { bytes: HashMap::new(), sum: 0, sum_of_squares: 0, halved_at: now }
+        Self { bytes: HashMap::new(), mean: WeightedMean::default(), halved_at: now }
     }
 
     pub(super) fn record(&mut self, topic_hash: u64, len: usize, now: Instant) {
         self.decay(now);
         if self.bytes.len() < MAX_TOPICS || self.bytes.contains_key(&topic_hash) {
             let bytes = self.bytes.entry(topic_hash).or_default();
-            self.sum_of_squares -= bytes.pow(2);
-            *bytes += len as u128;
-            self.sum_of_squares += bytes.pow(2);
-            self.sum += len as u128;
+            self.mean.remove(*bytes);
+            *bytes += len as u64;
+            self.mean.add(*bytes);
         }
     }
 
-    /// Whether a recorded topic has at most half the mean demand. That is weighted by demand, so
-    /// that many small topics do not lower it.
+    /// Whether a recorded topic has at most half the mean demand.
     pub(super) fn is_quiet(&self, topic_hash: u64) -> bool {
-        self.bytes.get(&topic_hash).is_some_and(|bytes| 2 * bytes * self.sum <= self.sum_of_squares)
+        self.bytes.get(&topic_hash).is_some_and(|bytes| self.mean.compare_with_half(*bytes).is_le())
     }
 
     fn decay(&mut self, now: Instant) {
@@ -54,10 +52,10 @@ impl TopicDemand {
         self.halved_at = now;
         self.bytes.retain(|_, bytes| {
             *bytes = bytes.unbounded_shr(halvings);
-            *bytes >= CHUNK_BYTES as u128
+            *bytes >= CHUNK_BYTES as u64
         });
-        self.sum = self.bytes.values().sum();
-        self.sum_of_squares = self.bytes.values().map(|it| it.pow(2)).sum();
+        self.mean = WeightedMean::default();
+        self.bytes.values().for_each(|bytes| self.mean.add(*bytes));
     }
 }
 

@@ -19,7 +19,7 @@ use crate::util::slowdown::RequestTimeout;
 const PROGRESS_BYTES: usize = 16 * 1024;
 /// A connection is closed when its frame has made no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A shorter pause is normal, of a sender or of the proxy. It covers one TCP retransmission.
+/// A shorter pause of a sender is normal. It covers one TCP retransmission.
 pub(super) const MAX_PAUSE: RequestTimeout = RequestTimeout::from_millis(250);
 
 pub(super) struct PartialFrame {
