@@ -60,11 +60,14 @@ impl Peers {
 
     /// Without the peers that have left a request unanswered since. The next poll is up to 2 s away,
     /// and a client keeps a route for 30 s.
-    pub(crate) fn reachable_states(&self) -> PeerStates {
+    pub(crate) fn reachable_states(&self) -> Arc<PeerStates> {
         let table = self.table();
-        let mut states = PeerStates::clone(&table.states);
         let address_of = |it: &PeerState| table.states.addresses.get(&it.store)?.parse().ok();
-        states.responses.retain(|it| !address_of(it).is_some_and(|at| table.is_suspect(at)));
+        let is_suspect = |it: &PeerState| address_of(it).is_some_and(|at| table.is_suspect(at));
+        let mut states = Arc::clone(&table.states);
+        if states.responses.iter().any(is_suspect) {
+            Arc::make_mut(&mut states).responses.retain(|it| !is_suspect(it));
+        }
         states
     }
 
