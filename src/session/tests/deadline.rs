@@ -67,6 +67,16 @@ impl SlowBroker {
             self.probes.stream.write_all(&response.encode()).await.unwrap();
         }
     }
+
+    /// The broker gets a send over a new connection, and the client has no response before that.
+    async fn expect_relayed(&mut self, body: &str) {
+        tokio::time::resume();
+        let (forwarded, _) = tokio::select! {
+            accepted = self.harness.broker.accept() => accepted.unwrap(),
+            response = self.client.next() => panic!("{response:?}"),
+        };
+        assert_eq!(CommandReader::new(forwarded).next().await.body, body.as_bytes());
+    }
 }
 
 fn signed_send(signature: &'static str) -> Command {
@@ -146,10 +156,21 @@ async fn a_due_send_that_runs_out_of_time_behind_another_is_relayed() {
     due.body = "due".into();
     test.send(&[oneway(unverified), due.encode()].concat(), 2_750).await;
     assert_eq!(test.harness.next_hold().await.0.body, "body");
-    tokio::time::resume();
-    let (forwarded, _) = tokio::select! {
-        accepted = test.harness.broker.accept() => accepted.unwrap(),
-        response = test.client.next() => panic!("{response:?}"),
-    };
-    assert_eq!(CommandReader::new(forwarded).next().await.body, "due");
+    test.expect_relayed("due").await;
+}
+
+#[tokio::test]
+async fn a_due_send_whose_topic_is_not_claimed_in_time_is_relayed() {
+    let mut test = SlowBroker::new().await;
+    let claims = &test.harness.shared.parts.requests.timers().claims;
+    let mut jobs = claims.enable(Box::new(|_| true), false);
+    let mut due = signed_send(VALID_SIGNATURE);
+    due.header.ext.set("i".into(), format!("__STARTDELIVERTIME\u{1}{}\u{2}", NOW - 1).into());
+    due.body = "due".into();
+    test.send(&due.encode(), 2_400).await;
+    // The send runs out of time while the claim still waits for this job.
+    let _unfinished = with_timeout("the claim", jobs.recv()).await.unwrap();
+    tokio::time::advance(RequestTimeout::from_millis(350).get()).await;
+    test.expect_relayed("due").await;
+    assert!(test.harness.holds.is_empty());
 }

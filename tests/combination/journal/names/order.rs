@@ -1,16 +1,16 @@
-//! The order of arrival decides between the requests of a name.
+//! The order of arrival decides between the requests of a name, and between the due sends of a queue.
 
 use std::thread;
 
-use super::sender::{NamedSender, named};
+use super::sender::{NamedSender, named, unnamed};
 use super::{NAME, Test, assert_response};
 use crate::child_guard::{now_ms, poll_until};
-use crate::journal::{A, B, Side};
+use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::Record;
 use crate::wire::request::ROUTE;
-use crate::wire::response::{BUSY, OK};
+use crate::wire::response::{BUSY, OK, UNAVAILABLE};
 
 /// The first send to `A` waits for the route of its topic, and meanwhile its name is cancelled.
 fn cancel_during_admission(mut test: Test, at: Side) -> i32 {
@@ -57,4 +57,28 @@ fn a_cancel_stops_a_stalled_attempt_that_has_another_unique_key() {
     assert_response(&stalled.send_as_born(A, Kind::Single, &[first]), BUSY, "after it was sent");
     let next = test.apply(A, "replace");
     test.finish(&[&next]);
+}
+
+#[test]
+fn a_due_send_is_relayed_past_its_queue_while_the_journal_is_unwritable() {
+    let in_first_queue = |delay_ms| Record { queue: 0, ..unnamed(delay_ms) };
+    let mut test = Test::with_timed_journals(Setup::default());
+    test.group.set_flag(A, "--journal", "false");
+    test.start(A);
+    test.expect_exit(A, &["pause", TOPIC], 0);
+    test.accept(A, &Record { queue: 0, ..named(NAME, "replace", 0) });
+    test.accept(A, &in_first_queue(-HOUR));
+    assert_eq!(test.metric(A, "store_pending"), 2, "a due send waits behind the paused message");
+
+    test.group.stop(A);
+    test.sender = NamedSender::new(&test.group);
+    test.group.set_flag(A, "--journal", "true");
+    test.broker.configure(|it| it.creates_topics = false);
+    test.start(A);
+    test.group.await_problem(A, A, "mqadmin updateTopic");
+    assert_eq!(test.send(A, &in_first_queue(HOUR)).code, UNAVAILABLE);
+    let due = in_first_queue(-HOUR);
+    test.accept(A, &due);
+    assert_eq!(test.delivered(), [due.key()]);
+    assert_eq!(test.metric(A, "store_pending"), 2);
 }
