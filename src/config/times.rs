@@ -73,8 +73,8 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     if let Some(at_ms) = rfc3339(&text.replace(' ', "+")) {
         return Ok(at_ms);
     }
-    let (local, zone) = split_zone(text).ok_or_else(invalid)?;
-    if zone.is_empty() && rfc3339(&format!("{local}Z")).is_some() {
+    let (local, zone) = split_date(text).map_err(|_| invalid())?;
+    if zone.is_empty() {
         return Err(Invalid(format!(
             "{text} has no time zone: write {local}Z for UTC, or an offset, as in {local}+08:00"
         )));
@@ -119,14 +119,37 @@ fn offset_ms(zone: &str) -> Option<i64> {
     (zone.len() == "+08:00".len() && seconds.abs() < 86_400).then_some(i64::from(seconds) * 1_000)
 }
 
-/// The date and time of day in the form of RFC 3339, and the text that follows them.
-fn split_zone(text: &str) -> Option<(String, &str)> {
-    let (date, rest) = text.split_at_checked("2027-01-05".len())?;
-    let rest = if rest.is_empty() { "00:00" } else { rest.strip_prefix(['T', 't', ' '])? };
-    let len = rest.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b':' | b'.')).count();
-    let (clock, zone) = rest.split_at(len);
-    let seconds = if clock.len() == "10:00".len() { ":00" } else { "" };
-    Some((format!("{date}T{clock}{seconds}"), zone.trim_start()))
+/// Why a text does not start with a date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DateError {
+    Malformed,
+    /// Day and month could be in either order.
+    YearNotFirst,
+    /// No calendar or clock has such a value.
+    OutOfRange,
+}
+
+/// Parses a date and an optional time of day, as people, databases and spreadsheets write them.
+/// Also returns the text that follows the time.
+pub(crate) fn split_date(text: &str) -> Result<(DateTime, &str), DateError> {
+    use DateError::{Malformed, OutOfRange, YearNotFirst};
+    let (year, rest) = split_digits(text);
+    let (month, rest) = split_digits(rest.strip_prefix(['-', '/', '.', '年']).ok_or(Malformed)?);
+    let (day, rest) = split_digits(rest.strip_prefix(['-', '/', '.', '月']).ok_or(Malformed)?);
+    if year.len() <= 2 && month.len() <= 2 {
+        return Err(YearNotFirst);
+    }
+    let rest = rest.trim_start_matches(['日', 'T', 't']).trim_start();
+    let is_clock = |it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ',');
+    let zone = rest.trim_start_matches(is_clock);
+    let clock = if rest.is_empty() { "0:00" } else { &rest[..rest.len() - zone.len()] };
+    let (hour, minutes) = clock.split_once(':').filter(|it| !it.0.is_empty()).ok_or(Malformed)?;
+    let local = format!("{year}-{month:0>2}-{day:0>2}T{hour:0>2}:{minutes}").parse();
+    Ok((local.map_err(|_| OutOfRange)?, zone.trim_start()))
+}
+
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }
 
 /// `Z`, `UTC`, `+08`, `+0800` or `+08:00` in the form of RFC 3339. The plus sign is optional.
@@ -223,7 +246,7 @@ mod tests {
             "2026-12-20T03:30+080",
             "2026-12-20+08:00",
             "2026-12-20T03:30:00+08:00[Asia/Tokyo]",
-            "2026年12月20日",
+            "12/20/2026 03:30+08:00",
             "--1h",
             "tomorrow",
             "-5",
@@ -248,6 +271,8 @@ mod tests {
             "2026-12-20 03:30+08",
             "2026-12-20 03:30:00.000 +0800",
             "2026-12-19 16:00 -0330",
+            "2026/12/20 3:30 +08:00",
+            "2026年12月20日 03:30+08",
             "2026-12-19t19:30z",
             "2026-12-19 19:30 UTC",
         ] {

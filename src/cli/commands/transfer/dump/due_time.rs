@@ -5,7 +5,7 @@ use jiff::civil::DateTime;
 use jiff::tz::{Disambiguation, Offset, TimeZone};
 
 use crate::clock::EpochMs;
-use crate::config::times::parse_offset_ms;
+use crate::config::times::{DateError, parse_offset_ms, split_date};
 use crate::intercept::recurrence::parse_zone;
 
 /// The digits of a time in milliseconds since 1970, from 2001 to 2286.
@@ -63,7 +63,7 @@ fn parse(text: &str, zone: Option<&Zone>, choice: Disambiguation) -> Result<Epoc
     } else if let Ok(number) = text.parse() {
         return parse_number(text, number);
     } else {
-        parse_date(text)?
+        split_date(text).map_err(|err| explain(text, err))?
     };
     let zone = match offset {
         "" => zone.ok_or(TimeError::NoZone)?.0.clone(),
@@ -95,29 +95,20 @@ fn parse_number(text: &str, number: f64) -> Result<EpochMs, TimeError> {
     Ok(at_ms + i64::from(fraction.bytes().any(|digit| digit != b'0')))
 }
 
-/// The local time, and the text that follows it.
-fn parse_date(text: &str) -> Result<(DateTime, &str), TimeError> {
-    let (year, rest) = split_digits(text);
-    let (month, rest) = split_digits(rest.strip_prefix(['-', '/', '.', '年']).ok_or(NOT_A_TIME)?);
-    let (day, rest) = split_digits(rest.strip_prefix(['-', '/', '.', '月']).ok_or(NOT_A_TIME)?);
-    if year.len() <= 2 && month.len() <= 2 {
-        return Err(TimeError::Invalid(
+fn explain(text: &str, err: DateError) -> TimeError {
+    let shape = text.replace(|it: char| it.is_ascii_digit(), "0");
+    match err {
+        // That is how Excel and WPS save a date that had a fraction of a second.
+        DateError::Malformed if shape == "00:00.0" => TimeError::Invalid(
+            "has lost its date in a spreadsheet: import the original file, or format the column \
+             as yyyy-mm-dd hh:mm:ss",
+        ),
+        DateError::Malformed => NOT_A_TIME,
+        DateError::YearNotFirst => TimeError::Invalid(
             "does not start with the year, so day and month are ambiguous: write it as 2027-01-08",
-        ));
+        ),
+        DateError::OutOfRange => TimeError::Invalid("is not a valid date"),
     }
-    let rest = rest.trim_start_matches(['日', 'T', 't']).trim_start();
-    let is_clock = |it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ',');
-    let offset = rest.trim_start_matches(is_clock);
-    let (hour, minutes) = match &rest[..rest.len() - offset.len()] {
-        "" => ("0", "00"),
-        clock => clock.split_once(':').ok_or(NOT_A_TIME)?,
-    };
-    let local = format!("{year}-{month:0>2}-{day:0>2}T{hour:0>2}:{minutes}").parse();
-    Ok((local.map_err(|_| TimeError::Invalid("is not a valid date"))?, offset.trim_start()))
-}
-
-fn split_digits(text: &str) -> (&str, &str) {
-    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }
 
 pub(super) fn is_digits(text: &str) -> bool {
@@ -202,6 +193,7 @@ mod tests {
         for (texts, expected) in [
             (&["1/8/2027 20:00", "08.01.2027", "27-01-08"][..], "ambiguous"),
             (&["46395", "46395.8333"], "day number"),
+            (&["52:02.5"], "lost its date"),
             (&["1.79941E+12", "2E+12"], "rounded"),
             (&["0000-00-00 00:00:00", "2027-02-30", "2027-01-08 25:00"], "not a valid date"),
             (&["30m", "1800", "0", "-1799409600", "inf", "infinity", "NaN"], "not a time"),
