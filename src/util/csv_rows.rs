@@ -12,8 +12,15 @@ const MAX_COLUMNS: usize = 16_384;
 pub(crate) struct Row {
     /// The line on which it starts, from 1.
     pub(crate) line: usize,
+    pub(crate) cells: Vec<Cell>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Cell {
     /// Without the quotes, and without the white space around them or around an unquoted cell.
-    pub(crate) cells: Vec<String>,
+    pub(crate) text: String,
+    /// Whether quotes or escapes mark it as text, so that it is no keyword such as `NULL`.
+    pub(crate) is_literal: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -86,11 +93,12 @@ impl Iterator for Rows<'_> {
 }
 
 /// The cell that was read as `field` from the start of `source`.
-fn checked_cell(field: &str, source: &str) -> Result<String, &'static str> {
-    const TEXT_AFTER_QUOTE: &str =
-        "has text after a closing quote; is the format csv, semicolon or tsv?";
+fn checked_cell(field: &str, source: &str) -> Result<Cell, &'static str> {
+    const TEXT_AFTER_QUOTE: &str = "has text after a closing quote";
     const PADDING: [char; 2] = [' ', '\r'];
-    let Some(quoted) = source.strip_prefix('"') else { return Ok(field.trim_end().to_owned()) };
+    let Some(quoted) = source.strip_prefix('"') else {
+        return Ok(Cell { text: field.trim_end().to_owned(), is_literal: false });
+    };
     // The field includes any spaces after the closing quote.
     let text = field.trim_end_matches(PADDING);
     let spaces = quoted.strip_prefix(&text.replace('"', "\"\"")).ok_or(TEXT_AFTER_QUOTE)?;
@@ -98,7 +106,7 @@ fn checked_cell(field: &str, source: &str) -> Result<String, &'static str> {
     if !closing.starts_with('"') {
         return Err("has an opening quote without a closing one");
     }
-    Ok([text, &spaces[..spaces.len() - closing.len()]].concat())
+    Ok(Cell { text: [text, &spaces[..spaces.len() - closing.len()]].concat(), is_literal: true })
 }
 
 #[cfg(test)]
@@ -108,8 +116,10 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<Row>, String> {
-        Rows::new(text, b',').collect::<Result<_, _>>().map_err(|err| err.to_string())
+    /// The line and the cells of each row.
+    fn read(text: &str) -> Result<Vec<(usize, Vec<String>)>, String> {
+        let texts = |row: Row| (row.line, row.cells.into_iter().map(|cell| cell.text).collect());
+        Rows::new(text, b',').map(|row| row.map(texts).map_err(|err| err.to_string())).collect()
     }
 
     #[test]
@@ -117,13 +127,13 @@ mod tests {
         let cells = ["a ", " b\"", "c", "d, e", "f,g", ""].map(str::to_owned).to_vec();
         assert_eq!(
             read("\n\"a \" , \" b\"\"\" , c , \"d, e\",\t\u{3000}\"f,g\",\"\""),
-            Ok(vec![Row { line: 2, cells }])
+            Ok(vec![(2, cells)])
         );
     }
 
     #[test]
     fn a_carriage_return_is_kept_only_within_quotes() {
-        let row = |line, cells: [&str; 2]| Row { line, cells: cells.map(str::to_owned).to_vec() };
+        let row = |line, cells: [&str; 2]| (line, cells.map(str::to_owned).to_vec());
         assert_eq!(
             read("a,b\r\n\r\n\"c\r\nd\",\"e\r\"\r\nf,\r\n"),
             Ok(vec![row(1, ["a", "b"]), row(3, ["c\r\nd", "e\r"]), row(5, ["f", ""])])
@@ -155,7 +165,7 @@ mod tests {
             for cells in rows {
                 let quoted = cells.iter().map(|it| format!("\"{}\"", it.replace('"', "\"\"")));
                 let quoted = quoted.collect::<Vec<_>>().join(",");
-                expected.push(Row { line: text.split('\n').count(), cells });
+                expected.push((text.split('\n').count(), cells));
                 text += &format!("{quoted}\n\n");
             }
             prop_assert_eq!(read(&text), Ok(expected));

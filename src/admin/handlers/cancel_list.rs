@@ -8,6 +8,7 @@ use crate::api::problem::Problem;
 use crate::util::csv_rows::{Row, RowError, Rows};
 use crate::util::text_file::decode_lines;
 
+const FORMAT_HINT: &str = "is the format csv, semicolon or tsv?";
 const MAX_NAMES: usize = 100_000;
 /// What spreadsheets, source code and web pages put around and between names.
 const PUNCTUATION: [char; 17] = [
@@ -98,9 +99,10 @@ fn trim(text: &str) -> &str {
 
 fn read_column(rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, Problem> {
     let mut rows = rows.map(|row| {
-        let Row { line, cells } =
-            row.map_err(|RowError { line, cause }| line_error(line, &cause))?;
-        Ok(Row { line, cells: cells.iter().map(|cell| trim(cell).to_owned()).collect() })
+        let Row { line, cells } = row.map_err(|RowError { line, cause }| {
+            line_error(line, &format!("{cause}; {FORMAT_HINT}"))
+        })?;
+        Ok((line, cells.iter().map(|cell| trim(&cell.text).to_owned()).collect::<Vec<_>>()))
     });
     // Without a heading, the first row sets the width.
     let (mut position, mut width) = (None, None);
@@ -110,7 +112,7 @@ fn read_column(rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, 
     }
     let mut names = Vec::new();
     while names.len() <= MAX_NAMES
-        && let Some(Row { line, mut cells }) = rows.next().transpose()?
+        && let Some((line, mut cells)) = rows.next().transpose()?
     {
         let Some(first) = cells.iter().position(|cell| !cell.is_empty()) else { continue };
         let position = *position.get_or_insert(first);
@@ -141,7 +143,7 @@ fn read_column(rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, 
 
 /// The column's position. For a heading, also the width of its row, which is the last one skipped.
 fn find_column(
-    rows: impl Iterator<Item = Result<Row, Problem>>,
+    rows: impl Iterator<Item = Result<(usize, Vec<String>), Problem>>,
     column: &str,
 ) -> Result<(usize, Option<usize>), Problem> {
     if let Ok(number) = column.parse::<usize>() {
@@ -149,7 +151,7 @@ fn find_column(
         return Ok((position?, None));
     }
     for row in rows {
-        let cells = row?.cells;
+        let (_, cells) = row?;
         let mut found = (0..cells.len()).filter(|at| cells[*at].eq_ignore_ascii_case(column));
         let Some(position) = found.next() else { continue };
         if found.next().is_some() {
@@ -157,7 +159,7 @@ fn find_column(
         }
         return Ok((position, Some(cells.len())));
     }
-    Err(Problem::of("column", "no row has this heading; is the format csv, semicolon or tsv?"))
+    Err(Problem::of("column", format!("no row has this heading; {FORMAT_HINT}")))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod flags;
 mod formats;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod json;
 mod mapping;
 mod record;
 mod redis;
@@ -22,7 +23,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 
 use self::due_time::{TimeError, Zone, parse_as_of};
 pub(crate) use self::flags::{HEADING, RowArgs};
-use self::formats::{Layout, numbered_lines};
+use self::formats::Layout;
 use self::mapping::{Mapping, MappingError};
 use self::record::Record;
 use crate::clock::EpochMs;
@@ -46,7 +47,8 @@ pub(crate) struct Dump {
 
 #[derive(Debug)]
 pub(crate) struct DumpRow {
-    /// The line on which it starts, from 1. For `redis-cli --csv`, the number of the member.
+    /// The line on which it starts, from 1. For `redis-cli --csv` and a JSON document, its own
+    /// number.
     pub(crate) line: usize,
     /// The row, or why it is rejected.
     pub(crate) row: Result<Row, String>,
@@ -99,7 +101,8 @@ impl Dump {
                 };
                 self.complete(line, row)
             })),
-            None => Box::new(numbered_lines(&self.text).map(|(line, text)| {
+            None => Box::new(json::objects(&self.text).map(|object| {
+                let (line, text) = object?;
                 let row = Row::parse_undated(text.as_bytes());
                 self.complete(line, row.map_err(|err| err.to_string()))
             })),

@@ -3,7 +3,7 @@
 
 use std::str::Chars;
 
-use crate::util::csv_rows::{Row, RowError};
+use crate::util::csv_rows::{Cell, Row, RowError};
 
 /// Stop after an error. A NULL keeps its spelling, `\N`.
 pub(super) struct EscapedRows<'a> {
@@ -22,7 +22,7 @@ impl<'a> EscapedRows<'a> {
         Self { rest: text.chars(), separator: separator.into(), has_enclosures, line: 1 }
     }
 
-    fn read_row(&mut self) -> Result<Vec<String>, String> {
+    fn read_row(&mut self) -> Result<Vec<Cell>, String> {
         let mut cells = vec![self.read_cell()?];
         while self.skip(self.separator) {
             cells.push(self.read_cell()?);
@@ -35,9 +35,9 @@ impl<'a> EscapedRows<'a> {
         Ok(cells)
     }
 
-    fn read_cell(&mut self) -> Result<String, String> {
+    fn read_cell(&mut self) -> Result<Cell, String> {
         let is_enclosed = self.has_enclosures && self.skip('"');
-        let mut cell = String::new();
+        let mut cell = Cell { text: String::new(), is_literal: is_enclosed };
         loop {
             let is_over = match is_enclosed {
                 true => self.skip('"'),
@@ -48,10 +48,13 @@ impl<'a> EscapedRows<'a> {
             }
             match self.take().ok_or("has an opening quote without a closing one")? {
                 '\\' => match self.take().ok_or("ends with a backslash")? {
-                    'N' => cell.push_str("\\N"),
-                    escape => cell.push(self.unescape(escape)?),
+                    'N' => cell.text.push_str("\\N"),
+                    escape => {
+                        cell.text.push(self.unescape(escape)?);
+                        cell.is_literal = true;
+                    }
                 },
-                character => cell.push(character),
+                character => cell.text.push(character),
             }
         }
     }

@@ -6,8 +6,9 @@ use anyhow::{bail, ensure};
 use serde::de::IgnoredAny;
 
 use super::flags::{Format, RowArgs};
+use super::json::{self, numbered_lines};
 use super::mapping::Mapping;
-use super::record::{Record, Records, Value};
+use super::record::{Node, Record, Records, Value};
 use super::redis;
 use super::table::{Place, Table, find_column};
 use crate::timers::export_format::parse_object;
@@ -86,9 +87,10 @@ impl Layout {
 
     pub(super) fn records<'a>(&'a self, text: &'a str) -> Records<'a> {
         match &self.syntax {
-            Syntax::Jsonl => Box::new(numbered_lines(text).map(|(line, text)| {
+            Syntax::Jsonl => Box::new(json::objects(text).map(|object| {
+                let (line, text) = object?;
                 let object = parse_object::<IgnoredAny>(text.as_bytes());
-                let values = object.map(|_| vec![Value::Json(text.to_owned())]);
+                let values = object.map(|_| vec![Node::new(Value::Json(text.to_owned()))]);
                 Ok(Record { line, values: values.map_err(|err| err.to_string()) })
             })),
             Syntax::Redis => redis::records(text),
@@ -97,11 +99,11 @@ impl Layout {
     }
 
     /// The value of one of the templates' fields, among the values of a record.
-    pub(super) fn get(&self, values: &[Value], field: &str) -> Result<Value, String> {
+    pub(super) fn get(&self, values: &[Node], field: &str) -> Result<Value, String> {
         let Place { column, path } = &self.places[field];
         match path {
             Some(path) => values[*column].at(path).map_err(|cause| format!("{field} {cause}")),
-            None => Ok(values[*column].clone()),
+            None => Ok(values[*column].value.clone()),
         }
     }
 }
@@ -118,13 +120,12 @@ fn detect(text: &str, args: &RowArgs, mapping: &Mapping) -> Option<Format> {
     let is_named = |field| {
         numbered_lines(text).take(MAX_HEADER_LINE).any(|(_, it)| it.to_lowercase().contains(field))
     };
-    let is_redis =
-        redis_fields.next().is_some_and(|field| redis::starts_with_pair(text) || !is_named(field));
-    if is_redis { Some(Format::Redis) } else { first.starts_with('{').then_some(Format::Jsonl) }
-}
-
-/// The lines that are not blank, trimmed. Joining files leaves byte order marks in them.
-pub(super) fn numbered_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-    (1..).zip(lines).filter(|(_, line)| !line.is_empty())
+    let is_document = json::is_document(text);
+    let is_redis = redis_fields
+        .next()
+        .is_some_and(|field| redis::starts_with_pair(text) || !(is_document || is_named(field)));
+    if is_redis {
+        return Some(Format::Redis);
+    }
+    (is_document || first.starts_with('{')).then_some(Format::Jsonl)
 }

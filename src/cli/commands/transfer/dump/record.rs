@@ -1,6 +1,7 @@
 //! The values of one record of a dump, whatever its format.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
@@ -12,7 +13,7 @@ const MAX_LISTED_NAMES: usize = 30;
 pub(super) struct Record {
     pub(super) line: usize,
     /// One for each column, or why the record is rejected.
-    pub(super) values: Result<Vec<Value>, String>,
+    pub(super) values: Result<Vec<Node>, String>,
 }
 
 pub(super) type Records<'a> = Box<dyn Iterator<Item = anyhow::Result<Record>> + 'a>;
@@ -27,10 +28,6 @@ pub(super) enum Value {
 }
 
 impl Value {
-    pub(super) fn of_cell(text: String) -> Self {
-        if matches!(text.as_str(), "NULL" | "\\N") { Self::Null } else { Self::Cell(text) }
-    }
-
     /// The content of a JSON string, and any other value as it is written. `None` for NULL.
     pub(super) fn text(&self) -> Result<Option<Cow<'_, str>>, &'static str> {
         match self {
@@ -42,29 +39,45 @@ impl Value {
             Self::Cell(text) | Self::Json(text) => Ok(Some(Cow::Borrowed(text))),
         }
     }
+}
+
+/// A value, which is parsed as a JSON object when a path first leads into it.
+pub(super) struct Node {
+    pub(super) value: Value,
+    children: OnceCell<Result<BTreeMap<String, Self>, String>>,
+}
+
+impl Node {
+    pub(super) fn new(value: Value) -> Self {
+        Self { value, children: OnceCell::new() }
+    }
 
     /// The value at a path of keys that are joined by dots. An error is a predicate for the path.
-    pub(super) fn at(&self, path: &str) -> Result<Self, String> {
-        let mut value = Cow::Borrowed(self);
-        let mut rest = Some(path);
-        while let Some(path) = rest {
-            let Some(text) = value.text()? else { break };
-            let object: BTreeMap<String, &RawValue> =
-                serde_json::from_str(&text).map_err(|_| {
-                    format!("is missing, because {} is not a JSON object", Excerpt(text.as_bytes()))
-                })?;
-            let (key, deeper) = match path.split_once('.') {
-                Some((key, deeper)) if !object.contains_key(path) => (key, Some(deeper)),
-                _ => (path, None),
-            };
-            let found = match object.get(key).map(|it| it.get()) {
-                None => return Err(format!("is missing; the keys are {}", list(object.keys()))),
-                Some("null") => Self::Null,
-                Some(source) => Self::Json(source.to_owned()),
-            };
-            (value, rest) = (Cow::Owned(found), deeper);
+    pub(super) fn at(&self, path: &str) -> Result<Value, String> {
+        if self.value == Value::Null {
+            return Ok(Value::Null);
         }
-        Ok(value.into_owned())
+        let children =
+            self.children.get_or_init(|| self.parse()).as_ref().map_err(String::clone)?;
+        if let Some(child) = children.get(path) {
+            return Ok(child.value.clone());
+        }
+        match path.split_once('.').and_then(|(key, rest)| Some((children.get(key)?, rest))) {
+            Some((child, rest)) => child.at(rest),
+            None => Err(format!("is missing; the keys are {}", list(children.keys()))),
+        }
+    }
+
+    fn parse(&self) -> Result<BTreeMap<String, Self>, String> {
+        let text = self.value.text()?.unwrap_or_default();
+        let object: BTreeMap<String, &RawValue> = serde_json::from_str(&text).map_err(|_| {
+            format!("is missing, because {} is not a JSON object", Excerpt(text.as_bytes()))
+        })?;
+        let child = |source: &str| match source {
+            "null" => Self::new(Value::Null),
+            _ => Self::new(Value::Json(source.to_owned())),
+        };
+        Ok(object.into_iter().map(|(key, source)| (key, child(source.get()))).collect())
     }
 }
 

@@ -5,7 +5,7 @@ use anyhow::{Context, bail, ensure};
 use serde::de::IgnoredAny;
 
 use super::due_time::is_digits;
-use super::record::{Record, Records, Value};
+use super::record::{Node, Record, Records, Value};
 
 pub(super) const COLUMNS: [&str; 2] = ["member", "score"];
 /// The start of what Java's `ObjectOutputStream` writes, the default of Spring's `RedisTemplate`.
@@ -51,7 +51,7 @@ pub(super) fn records(text: &str) -> Records<'_> {
     Box::new(pairs(text).map(|pair| {
         let Pair { line, member, score } = pair?;
         let values = match String::from_utf8(member) {
-            Ok(member) => Ok(vec![member_value(member), Value::Cell(score)]),
+            Ok(member) => Ok(vec![Node::new(member_value(member)), Node::new(Value::Cell(score))]),
             Err(_) => Err(format!("member {BINARY_MEMBER}")),
         };
         Ok(Record { line, values })

@@ -6,10 +6,11 @@ use super::due_time::is_digits;
 use super::escaped::{EscapedRows, escapes};
 use super::flags::{Format, RowArgs};
 use super::mapping::Mapping;
-use super::record::{Record, Records, Value, list};
-use crate::util::csv_rows::{Row, RowError, Rows};
+use super::record::{Node, Record, Records, Value, list};
+use crate::util::csv_rows::{Cell, Row, RowError, Rows};
 use crate::util::text::plural;
 
+const NULLS: [&str; 2] = ["NULL", "\\N"];
 const SEPARATORS: [(u8, &str); 3] = [(b',', "commas"), (b';', "semicolons"), (b'\t', "tabs")];
 
 /// Where a record has a field.
@@ -44,11 +45,11 @@ impl Table {
             bail!("the file has only empty rows");
         };
         ensure!(
-            cells.len() > 1 || !cells[0].contains('|'),
+            cells.len() > 1 || !cells[0].text.contains('|'),
             "line {line} has columns separated by |, whose values are not quoted: dump with psql \
              --csv or mysql -B"
         );
-        let first: Vec<_> = cells.iter().map(|cell| cell.trim().to_owned()).collect();
+        let first: Vec<_> = cells.iter().map(|cell| cell.text.trim().to_owned()).collect();
         if table.names.is_empty() {
             (table.names, table.names_line) = (first.clone(), Some(line));
         }
@@ -94,7 +95,7 @@ impl Table {
         Box::new(self.rows(text).skip(self.has_header.into()).map(|row| {
             let Row { line, cells } = row?;
             let values = if cells.len() == self.names.len() {
-                Ok(cells.into_iter().map(Value::of_cell).collect())
+                Ok(cells.into_iter().map(value_of).map(Node::new).collect())
             } else {
                 let (found, expected) = (plural(cells.len(), "column"), self.names.len());
                 Err(format!("it has {found}, not {expected}: quote values that have a separator"))
@@ -110,13 +111,11 @@ impl Table {
             true => (Box::new(EscapedRows::new(text, self.separator)), "csv"),
             false => (Box::new(Rows::new(text, self.separator)), "mysql"),
         };
-        let is_empty = |row: &Row| row.cells.iter().all(|cell| cell.trim().is_empty());
+        let is_empty = |row: &Row| row.cells.iter().all(|cell| cell.text.trim().is_empty());
         let rows = rows.filter(move |row| !row.as_ref().is_ok_and(is_empty));
         rows.scan(false, move |has_failed, row| {
             let is_over = std::mem::replace(has_failed, row.is_err());
             (!is_over).then_some(row.map_err(|RowError { line, cause }| {
-                // The reader's own remedy names the formats of the admin API.
-                let cause = cause.split(';').next().unwrap_or_default();
                 anyhow!("line {line} {cause}: correct it, or try --format {other}")
             }))
         })
@@ -148,9 +147,18 @@ pub(super) fn find_column(names: &[String], field: &str) -> anyhow::Result<Optio
     Ok(None)
 }
 
+fn value_of(Cell { text, is_literal }: Cell) -> Value {
+    if !is_literal && NULLS.contains(&text.as_str()) {
+        return Value::Null;
+    }
+    // Exports write a long id as the formula ="4711", so that a spreadsheet does not round it.
+    let formula = text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
+    let id = formula.filter(|id| is_digits(id)).map(str::to_owned);
+    Value::Cell(id.unwrap_or(text))
+}
+
 fn is_word(cell: &str) -> bool {
-    let is_value = Value::of_cell(cell.to_owned()) != Value::Null && !cell.is_empty();
-    is_value && !cell.contains(|it: char| it.is_ascii_digit())
+    !cell.is_empty() && !NULLS.contains(&cell) && !cell.contains(|it: char| it.is_ascii_digit())
 }
 
 /// The length of Excel's `sep=` line, if there is one, and the separator.

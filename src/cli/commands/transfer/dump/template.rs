@@ -142,9 +142,6 @@ fn convert(field: &str, value: &Value, role: Role) -> Result<String, String> {
     match (role, value) {
         (Role::Text, _) => Ok(text.into_owned()),
         (Role::Time | Role::Identifier, _) if trimmed.is_empty() => Err("is empty".to_owned()),
-        (Role::Identifier | Role::Key, _) if is_integer_as_float(trimmed) => {
-            reject("an integer written as a decimal: format the column as text")
-        }
         (Role::Key, _) if trimmed.contains(char::is_whitespace) => {
             reject("but white space would split the key")
         }
@@ -166,9 +163,4 @@ fn convert(field: &str, value: &Value, role: Role) -> Result<String, String> {
 /// Spreadsheets write a number of 12 digits or more as `1.23457E+17`.
 fn is_rounded(text: &str) -> bool {
     text.contains("E+") && text.parse::<f64>().is_ok_and(|number| number >= 1e11)
-}
-
-/// `4711.0` would give a name that the application never cancels.
-fn is_integer_as_float(text: &str) -> bool {
-    text.contains('.') && text.parse::<f64>().is_ok_and(|number| number.fract() == 0.0)
 }

@@ -226,6 +226,55 @@ fn json_lines_keep_their_types_and_digits() {
 }
 
 #[test]
+fn a_json_document_gives_the_rows_of_its_objects() {
+    let first = r#"{"id":1,"at":1799413200,"note":1234567890123456789}"#;
+    let second = r#"{"id":2,"at":1799413200,"note":"b"}"#;
+    let indented = |object: &str| object.replace('{', "{\r\n\t").replace(',', ",\r\n\t");
+    for text in [
+        format!("[{first},{second}]"),
+        format!("[{first}, \n {second}]\n"),
+        format!("[\n{first}\n]\n[]\n[\n{second}\n]\n"),
+        format!("\u{feff}{{\r\n\"RECORDS\": [{}, {}]}}", indented(first), indented(second)),
+        format!("{}\n{}\n", indented(first), indented(second)),
+    ] {
+        assert_eq!(bodies(&text, &[&TABLE]), ["1 1234567890123456789", "2 b"], "{text}");
+    }
+    let late_score = "[\n{\n\"a\":1,\n\"b\":2,\n\"member\":3,\n\"score\":1799413200\n}\n]";
+    assert_eq!(bodies(late_score, &[&REDIS]), ["1 3"]);
+    let plain = r#"[{"topic":"Orders","dueMs":1799413200000,"body":"a"}]"#;
+    let args = parse_flags(&["--as-of", AS_OF]).unwrap();
+    let dump = Dump::new(plain.as_bytes(), None, &args, NOW_MS).unwrap();
+    assert_eq!(dump.rows().next().unwrap().unwrap().row.unwrap().body, "a");
+}
+
+#[test]
+fn null_is_text_within_quotes_or_with_an_escape() {
+    let csv = "id,at,note\n1,AT,\"NULL\"\n2,AT,\"\\N\"\n3,AT,NULL\n4,AT,\\N\n";
+    let mysql = "id,at,note\n1,AT,\"NULL\"\n2,AT,\\\\N\n3,AT,NULL\n4,AT,\\N\n";
+    for (text, format) in [(csv, "csv"), (mysql, "mysql")] {
+        let text = text.replace("AT", "1799413200");
+        let rows = |flag, template| bodies(&text, &[&TABLE, &["--format", format, flag, template]]);
+        let texts = rows("--body", "{note}");
+        assert_eq!(texts[..2], ["2 NULL", "3 \\N"], "{format}");
+        assert!(texts[2].starts_with("4 rejected: note is NULL: give it a value"), "{texts:?}");
+        assert!(texts[3].starts_with("5 rejected: note is NULL: give it a value"), "{texts:?}");
+        assert_eq!(rows("--body", "[{note}]")[2..], ["4 [null]", "5 [null]"]);
+        assert_eq!(rows("--name", "{note}")[2], "4 rejected: note is NULL");
+    }
+}
+
+#[test]
+fn a_name_has_the_text_of_its_cell() {
+    for (cell, name) in
+        [("1.0", "order:1.0"), ("=\"007\"", "order:007"), ("\"=\"\"7\"\"\"", "order:7")]
+    {
+        let text = format!("id,at,note\n{cell},1799413200,a\n");
+        let row = read(text, &[&TABLE]).unwrap().remove(0).row.unwrap();
+        assert_eq!(row.name(), Some(name));
+    }
+}
+
+#[test]
 fn a_body_is_copied_or_text_or_json() {
     for (template, note, expected) in [
         ("{note}", " {id} \"a\"\r\n", " {id} \"a\"\r\n"),
@@ -234,7 +283,6 @@ fn a_body_is_copied_or_text_or_json() {
         (r#"{"a":"\"{note}","b":{id}}"#, "\\\",\n", r#"{"a":"\"\\\",\n","b":7}"#),
         (r#"{ "a": {"b":{note}} }"#, "1.50", r#"{ "a": {"b":1.50} }"#),
         ("[{note}]", r#"{"a":true}"#, r#"[{"a":true}]"#),
-        ("[{note}]", "NULL", "[null]"),
         ("[{note}]", "", "[null]"),
         ("{note.a.b}", r#"{"a":{"b":"c"}}"#, "c"),
     ] {
@@ -248,12 +296,9 @@ fn a_bad_value_rejects_its_row_with_the_cause() {
         ("--body", "[{note}]", "A17", r#"note is "A17", not a JSON number: write "{note}" in"#),
         ("--body", "[{note}]", "1,2", "not a JSON number"),
         ("--body", "[{note}]", "007", "not a JSON number"),
-        ("--body", r#"["{note}"]"#, "\\N", "note is NULL: give it a value"),
         ("--body", "{note}", "", "the body is empty"),
         ("--body", "[{note}]", "1.23457E+17", "a spreadsheet has rounded"),
-        ("--name", "order:{note}", "4711.0", "an integer written as a decimal"),
         ("--name", "order:{note}", " ", "note is empty"),
-        ("--name", "{note}", "NULL", "note is NULL"),
         ("--name", "{note}", "a b", r#"the name "a b" contains a space"#),
         ("--topic", "{note}", "a.b", "is not a name of letters"),
         ("--keys", "{id} {note}", "a b", "white space would split the key"),
@@ -294,8 +339,7 @@ fn a_file_that_is_no_dump_gets_its_remedy() {
         (b"id|at|note\n1|2|3\n(1 row)\n", "psql's row count"),
         (b"1|2|3\n", "separated by |"),
         (b"-- MariaDB dump 10.19\n", "SQL statements"),
-        (b"[\n  {\"id\": 1}\n]\n", "jq -c '.[]'"),
-        (b"{\n  \"id\": 1\n}\n", "indented JSON"),
+        (b"[\n  {\"id\": 1},\n", "the JSON is broken, so the file may be cut off"),
         (b"Unpaid orders\n\nid,at,note\n", "line 1, has \"Unpaid orders\"; remove any lines above"),
         (b"1,1799413200,a\n", "if there is none, add --columns"),
         (b"id,at,note,id\n", "several columns are named id: choose one by its number, {1} or {4}"),

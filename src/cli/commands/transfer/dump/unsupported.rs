@@ -52,12 +52,6 @@ pub(super) fn check_text(text: &str) -> anyhow::Result<()> {
     if starts_with_any(&["[\"", "[[\""]) {
         bail!("the file is a JSON array, as from redis-cli --json: {DUMP_REDIS}");
     }
-    if first == "[" || starts_with_any(&["[{", "[ {", "[]"]) {
-        bail!("the file is a JSON array: convert it with jq -c '.[]'");
-    }
-    if first == "{" {
-        bail!("the file is indented JSON: convert it with jq -c .");
-    }
     Ok(())
 }
 
