@@ -163,6 +163,24 @@ fn single_sends_do_not_all_go_to_one_queue() {
 }
 
 #[test]
+fn a_repeated_command_sends_only_the_rejected_lines() {
+    let host = Host::new();
+    let _proxy = host.start();
+    let line =
+        |body| format!(r#"{{"topic":"Orders","properties":{{"KEYS":"k"}},"body":"{body}"}}"#);
+    host.write("saved", ["1", "2", "3"].map(line).join("\n"));
+    host.broker.script(|seen| match seen.code() {
+        SEND_MESSAGE if seen.request.body == "2" => Act::Reply(Reply::code(1)),
+        _ => ack_sends(seen),
+    });
+    host.expect("send --from saved", 1, "1 not sent and saved in saved.rest; repeat the command");
+    host.broker.script(ack_sends);
+    host.expect("send --from saved", 0, "1 sent");
+    let sends = host.broker.requests_of(SEND_MESSAGE);
+    assert_eq!(Vec::from_iter(sends.iter().map(|it| text(&it.request.body))), ["1", "2", "3", "2"]);
+}
+
+#[test]
 fn a_file_is_continued_after_a_signal() {
     let host = Host::new();
     let _proxy = host.start();

@@ -22,7 +22,6 @@ use crate::domain::stamp::Stamp;
 use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
-use crate::util::shell::ShellCommand;
 
 const SENT_EXTENSION: &str = "sent";
 
@@ -49,6 +48,35 @@ impl HighestStamps {
     fn has_replaced(&self, record: &ExportRecord, now_ms: EpochMs) -> bool {
         Self::name_of(record, now_ms).is_some_and(|(name, stamp)| self.0.get(&name) > Some(&stamp))
     }
+}
+
+/// A line that is not a trailer.
+struct MessageLine {
+    number: usize,
+    text: Vec<u8>,
+    record: ExportRecord,
+    is_export: bool,
+}
+
+/// The messages of a file, from its start. Stop after an error.
+fn message_lines(
+    mut file: &File,
+    now_ms: EpochMs,
+) -> anyhow::Result<impl Iterator<Item = anyhow::Result<MessageLine>>> {
+    file.rewind()?;
+    let mut lines = LineReader::new(file)?;
+    let mut next = move || -> anyhow::Result<Option<MessageLine>> {
+        while let Some((number, text)) = lines.next_line()? {
+            let (record, is_export) = match parse(number, text, now_ms)? {
+                ExportEntry::Export(record) => (record, true),
+                ExportEntry::Backup(record) => (record, false),
+                ExportEntry::Trailer { .. } => continue,
+            };
+            return Ok(Some(MessageLine { number, text: text.to_vec(), record, is_export }));
+        }
+        Ok(None)
+    };
+    Ok(std::iter::from_fn(move || next().transpose()))
 }
 
 /// The names under which the parts of a file exist.
@@ -103,32 +131,23 @@ impl Paths {
     /// Copies the messages that remain to be sent, and returns their number.
     fn write_rest(
         &self,
-        mut file: &File,
+        file: &File,
         states: &LineStates,
         newest: &HighestStamps,
         now_ms: EpochMs,
     ) -> anyhow::Result<usize> {
         let (disk, draft) = (Disk::default(), temporary(&self.rest));
-        let mut write = || {
-            file.rewind()?;
-            let mut lines = LineReader::new(file)?;
+        let write = || {
             let rest = disk.create(&draft)?;
             let mut writer = BufWriter::new(&rest);
             let (mut count, mut needs_trailer) = (0, false);
-            while let Some((number, line)) = lines.next_line()? {
-                if states.is_done(number) {
-                    continue;
-                }
-                let (record, is_export) = match parse(number, line, now_ms)? {
-                    ExportEntry::Export(record) => (record, true),
-                    ExportEntry::Backup(record) => (record, false),
-                    ExportEntry::Trailer { .. } => continue,
-                };
+            for line in message_lines(file, now_ms)? {
+                let MessageLine { number, text, record, is_export } = line?;
                 // The rest may lack the message that has replaced it.
-                if !newest.has_replaced(&record, now_ms) {
+                if !states.is_done(number) && !newest.has_replaced(&record, now_ms) {
                     count += 1;
                     needs_trailer |= is_export;
-                    writer.write_all(line)?;
+                    writer.write_all(&text)?;
                     writeln!(writer)?;
                 }
             }
@@ -261,17 +280,9 @@ impl ValidatedFile {
         progress: &ProgressFile,
         tally: &mut Tally,
     ) -> anyhow::Result<()> {
-        let (mut file, now_ms) = (&self.file, self.now_ms);
-        file.rewind()?;
-        let mut lines = LineReader::new(file)?;
-        while tally.stop.is_none()
-            && let Some((number, line)) = lines.next_line()?
-        {
-            let (ExportEntry::Export(record) | ExportEntry::Backup(record)) =
-                parse(number, line, now_ms)?
-            else {
-                continue;
-            };
+        let now_ms = self.now_ms;
+        for line in message_lines(&self.file, now_ms)? {
+            let MessageLine { number, record, .. } = line?;
             if is_interrupted() {
                 tally.stop = Some(Stop::Interrupted);
                 break;
@@ -289,6 +300,9 @@ impl ValidatedFile {
             tally.add(outcome);
             let has_failed = outcome == SendOutcome::Failed;
             progress.set(number, if has_failed { LineState::Unsent } else { LineState::Done })?;
+            if tally.stop.is_some() {
+                break;
+            }
         }
         Ok(())
     }
@@ -307,9 +321,8 @@ impl ValidatedFile {
         } else if stop == Some(Stop::Interrupted) {
             note!("interrupted: {counts}, {unsent} not sent; repeat the command to continue");
         } else {
-            let retry =
-                ShellCommand::new("send").flag("--from", &self.paths.rest.to_string_lossy());
-            note!("{counts}, {unsent} not sent; retry with {retry}");
+            let rest = self.paths.rest.display();
+            note!("{counts}, {unsent} not sent and saved in {rest}; repeat the command to retry");
         }
         if unconfirmed > 0 {
             note!(
