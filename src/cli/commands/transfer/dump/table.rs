@@ -180,15 +180,17 @@ fn find_separator(text: &str) -> (usize, u8) {
     }
 }
 
-/// Whether the backslashes of `text` are escapes. Fails if it can be read in both ways.
+/// Whether `text` is in the format with escapes. Fails if its backslashes can be read in both ways.
 fn has_escapes(text: &str, separator: u8) -> anyhow::Result<bool> {
-    if escapes(text).all(|it| it == 'N') || !EscapedRows::new(text, separator).all(|it| it.is_ok())
-    {
+    let is_valid = || EscapedRows::new(text, separator).all(|row| row.is_ok());
+    // That is how `mysql -B` writes. Read as CSV, its values would lose their outer spaces.
+    if separator == b'\t' && !text.split(['\n', '\t']).any(|cell| cell.starts_with('"')) {
+        return Ok(is_valid());
+    }
+    if escapes(text).all(|it| it == 'N') || !is_valid() {
         return Ok(false);
     }
-    let has_quoted_cell = text.split(['\n', '\t']).any(|cell| cell.starts_with('"'));
-    let may_be_csv = (separator != b'\t' || has_quoted_cell)
-        && Rows::new(text, separator).all(|row| row.is_ok());
+    let may_be_csv = Rows::new(text, separator).all(|row| row.is_ok());
     ensure!(
         !may_be_csv,
         "the file's backslashes may be escapes or text: add --format mysql if it is from mysql -B, \

@@ -148,6 +148,11 @@ fn each_database_client_keeps_a_value_exactly() {
 }
 
 #[test]
+fn mysql_values_keep_their_spaces_in_a_file_without_escapes() {
+    assert_eq!(bodies("id\tat\tnote\n1\t1799413200\t a\"b \n", &[&TABLE]), ["2  a\"b "]);
+}
+
+#[test]
 fn backslashes_that_can_be_read_in_two_ways_need_a_format() {
     let text = "id\tat\tnote\n1\t1799413200\t\"a\\nb\"\n";
     assert_fails(text, &[&TABLE], "may be escapes or text: add --format mysql");
