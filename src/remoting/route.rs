@@ -18,7 +18,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 pub(crate) use self::queue_mapping::QueueMapping;
-pub(crate) use self::write_queues::write_queues;
+pub(crate) use self::write_queues::{NEW_TOPIC_QUEUES, write_queues};
 use super::json::{JsonError, Reader, Text, write_string};
 
 /// Identifies one broker instance. State files use the names of its fields.

@@ -1,10 +1,12 @@
 //! Chooses the queue of each row, as a producer would, and passes the row through admission.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::pin::pin;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::rules::ValidRow;
@@ -13,6 +15,7 @@ use crate::api::transfer::{ImportStatus, ImportedLine};
 use crate::intercept::hold::signed_record;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::{self, StoredSize};
+use crate::net::local_address::is_same_host;
 use crate::peers::claims::Usage;
 use crate::remoting::code::response::{
     SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY, TOPIC_NOT_EXIST,
@@ -23,7 +26,7 @@ use crate::remoting::route::{BrokerId, write_queues};
 use crate::remoting::send::SendField;
 use crate::session::SessionShared;
 use crate::store::Hold;
-use crate::timers::export_format::{NEW_TOPIC_QUEUES, TEMPLATE_TOPIC};
+use crate::timers::export_format::TEMPLATE_TOPIC;
 use crate::upstream::settings::broker_config::{AccountStatus, BrokerAclMode};
 use crate::util::deadline::Deadline;
 
@@ -58,15 +61,14 @@ impl<'a> PagePlacer<'a> {
         caller: SocketAddr,
         is_dry_run: bool,
     ) -> Self {
-        let (names, deadline) = (Vec::from_iter(names), Deadline::NONE.or_from_now());
+        let (names, deadline) = (Vec::from_iter(names), Deadline::from_arrival(Instant::now()));
         let mut found = Vec::with_capacity(names.len());
         for chunk in names.chunks(MAX_CONCURRENT_LOOKUPS) {
             let lookups = chunk.iter().map(|it| find_queues(sessions, it, is_dry_run, deadline));
             found.extend(join_all(Vec::from_iter(lookups)).await);
         }
-        // Other loopback addresses do not count, because service meshes relay remote callers from them.
-        let local = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-        let is_local = local.contains(&caller.ip().to_canonical());
+        // The address that the caller has connected to is unknown here, so only localhost counts.
+        let is_local = is_same_host(caller.ip(), Ipv6Addr::LOCALHOST.into());
         let mut admissions = BTreeMap::new();
         for (broker, _) in found.iter().flatten().flat_map(|it| &it.queues) {
             if !admissions.contains_key(broker) {
@@ -75,7 +77,7 @@ impl<'a> PagePlacer<'a> {
             }
         }
         let topics = names.into_iter().zip(found).collect();
-        Self { sessions, topics, admissions, deadline: Deadline::NONE.or_from_now() }
+        Self { sessions, topics, admissions, deadline: Deadline::from_arrival(Instant::now()) }
     }
 
     /// Names the topics that do not exist, which may be misspelled.
@@ -96,9 +98,9 @@ impl<'a> PagePlacer<'a> {
 
     /// The record of an admitted row. Like a producer, it tries another broker if one is unavailable.
     pub(super) async fn place(&self, row: &ValidRow) -> Result<Hold, ImportedLine> {
-        let mut queues = Vec::from_iter(self.queues_of(row)?);
+        let mut queues = Cow::Borrowed(self.queues_of(row)?);
         loop {
-            let (broker, queue) = *choose(&queues, &row.send);
+            let (broker, queue) = choose(&queues[..], &row.send);
             let admission = &self.admissions[broker];
             match self.admit(admission, row).await {
                 Ok(admitted) => {
@@ -106,7 +108,8 @@ impl<'a> PagePlacer<'a> {
                     return Ok(self.record(row, admission, &admitted, *queue));
                 }
                 Err(result) => {
-                    queues.retain(|(other, _)| other != broker);
+                    let others = queues.iter().filter(|(other, _)| other != broker);
+                    queues = Cow::Owned(others.cloned().collect());
                     if result.status != ImportStatus::Undecided || queues.is_empty() {
                         return Err(result);
                     }
@@ -247,8 +250,7 @@ async fn read_route(sessions: &SessionShared, topic: &str) -> Result<TopicQueues
             return Err(ImportedLine::undecided(cause));
         }
     }
-    let mut queues = write_queues(&route.body).map_err(ImportedLine::undecided)?;
-    queues.retain(|(_, queue)| !is_new || *queue < NEW_TOPIC_QUEUES);
+    let queues = write_queues(&route.body).map_err(ImportedLine::undecided)?;
     Ok(TopicQueues { queues, is_new })
 }
 

@@ -75,9 +75,11 @@ impl RowRules {
         let due_ms = match decide(&send, accepted_ms, true, &self.policy) {
             Decision::Hold { due_ms, .. } => due_ms,
             Decision::Relay { why: Some(why::PAST) } => accepted_ms,
-            Decision::Relay { why: reason } => {
-                let reason = reason.unwrap_or("its properties ask for no delay");
-                bail!("the proxy does not hold such a message: {reason}")
+            Decision::Relay { why: Some(why::SYSTEM_TOPIC) } => {
+                bail!("the proxy holds no rows of a retry, dead-letter or other system topic")
+            }
+            Decision::Relay { .. } => {
+                bail!("a send with these properties would go straight to the broker")
             }
             Decision::Refuse { remark, .. } => bail!(remark),
         };
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_too_old_to_judge_needs_again() {
+    fn an_old_row_needs_again() {
         assert_eq!(check(HOUR, -MAX_JUDGED_AGE_MS, named(), false), Ok(HOUR));
         assert_eq!(
             check(HOUR, -MAX_JUDGED_AGE_MS - 1, named(), false),

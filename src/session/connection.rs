@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,6 +25,7 @@ use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
 use super::throttle::Throttle;
 use crate::admission::Admission;
+use crate::net::local_address::is_same_host;
 use crate::overload::MAX_CHANGE_WAIT;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
@@ -84,12 +85,6 @@ pub(super) enum CloseReason {
     Shed,
 }
 
-/// Other loopback addresses do not count, because service meshes relay remote clients from them.
-fn is_same_host(peer: SocketAddr, local: SocketAddr) -> bool {
-    let (peer, local) = (peer.ip().to_canonical(), local.ip().to_canonical());
-    peer == local || (peer == Ipv4Addr::LOCALHOST && local.is_loopback())
-}
-
 impl Session {
     pub(super) fn new(
         shared: Arc<SessionShared>,
@@ -100,7 +95,8 @@ impl Session {
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
         let admission = shared.admission(port.broker.clone(), client.clone());
-        let admission = Arc::new(Admission { is_local: is_same_host(peer, local), ..admission });
+        let is_local = is_same_host(peer.ip(), local.ip());
+        let admission = Arc::new(Admission { is_local, ..admission });
         let masters = shared.parts.brokers.master_count();
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),

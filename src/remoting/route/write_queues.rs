@@ -4,9 +4,12 @@ use super::{BrokerId, QueueMapping, RouteError, broker_addresses, queues};
 
 /// Bounds the list, whatever count a route states. Higher queue ids are left out.
 const MAX_QUEUES_PER_BROKER: i32 = 4096;
+/// The most queues that a topic gets on each broker that creates it from a template.
+pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
 
 /// Every writable queue of a broker that has a master, with that master, in sorted order. For a
-/// static topic, these are the logical queues, each at its leader.
+/// static topic, these are the logical queues, each at its leader. For a template, they are those
+/// that a new topic will have.
 pub(crate) fn write_queues(body: &[u8]) -> Result<Vec<(BrokerId, i32)>, RouteError> {
     let (brokers, mapping) = (broker_addresses(body)?, QueueMapping::read(body)?);
     let mut writable = Vec::new();
@@ -19,7 +22,8 @@ pub(crate) fn write_queues(body: &[u8]) -> Result<Vec<(BrokerId, i32)>, RouteErr
             let claimed = mapping.logical_queues(name).into_values();
             claimed.filter(|id| mapping.leader(*id) == Some(name)).collect()
         } else {
-            (0..data.write_queues.min(MAX_QUEUES_PER_BROKER)).collect()
+            let limit = if data.is_template() { NEW_TOPIC_QUEUES } else { MAX_QUEUES_PER_BROKER };
+            (0..data.write_queues.min(limit)).collect()
         };
         writable.extend(ids.into_iter().map(|id| (master.clone(), id)));
     }

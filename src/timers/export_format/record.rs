@@ -19,13 +19,12 @@ use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
 use crate::remoting::message_id;
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
+use crate::remoting::route::NEW_TOPIC_QUEUES;
 use crate::remoting::send::{Send, SendField};
 use crate::store::{Mark, NEVER_EXPIRES, Origin};
 
 /// The topic whose settings a broker copies when it creates a topic on demand.
 pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
-/// The most queues that such a topic gets on each broker.
-pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
 /// September 2001. Any smaller due time is a duration, a placeholder or in another unit.
 const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 /// The years 2001 to 2286, in seconds since 1970.
@@ -231,15 +230,20 @@ impl ExportRecord {
         for (name, value) in properties {
             let name = name.as_ref();
             let value = value.as_ref();
-            if name.iter().chain(value).any(|byte| [NAME_END, PROPERTY_END].contains(byte)) {
-                let name = String::from_utf8_lossy(name);
-                bail!("properties: {name:?} must not contain the bytes 1 and 2");
-            }
+            check_property(name, value)?;
             text.extend([name, &[NAME_END], value, &[PROPERTY_END]].concat());
         }
         self.set(SendField::Properties, text);
         Ok(())
     }
+}
+
+pub(super) fn check_property(name: &[u8], value: &[u8]) -> anyhow::Result<()> {
+    if name.iter().chain(value).any(|byte| [NAME_END, PROPERTY_END].contains(byte)) {
+        let name = String::from_utf8_lossy(name);
+        bail!("properties: {name:?} must not contain the bytes 1 and 2");
+    }
+    Ok(())
 }
 
 /// The `properties` of a backup line. A duplicate name has its last value, as on a broker.

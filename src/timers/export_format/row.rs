@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::json::parse_object;
-use super::record::{ExportRecord, check_due, check_topic, shorten};
+use super::record::{ExportRecord, check_due, check_property, check_topic, shorten};
 use crate::acl::signature::ACCESS_KEY;
 use crate::acl::{Grant, ProxyAccount};
 use crate::clock::EpochMs;
@@ -57,24 +57,38 @@ impl Row {
         self.property(name::SCHEDULE_NAME)
     }
 
+    /// Without one, its send gets a key that is derived from the row.
+    pub(crate) fn given_unique_key(&self) -> Option<&str> {
+        self.property(name::UNIQ_KEY)
+    }
+
     /// As on a broker, a property without a value is absent.
     fn property(&self, name: &str) -> Option<&str> {
         self.properties.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// The send that this row stands for. It is the same at the command, which signs it, and at
-    /// every proxy: `now_ms` only limits the due time.
-    pub(crate) fn to_send(&self, now_ms: EpochMs) -> anyhow::Result<Command> {
+    /// Fails for a row that cannot become a send. `now_ms` only limits the due time.
+    pub(crate) fn check(&self, now_ms: EpochMs) -> anyhow::Result<()> {
         check_topic(&self.topic).map_err(shorten)?;
-        let due_ms = check_due(self.due_ms, now_ms)?.to_string();
+        check_due(self.due_ms, now_ms)?;
         ensure!(!self.body.is_empty(), "the body is empty, which stock consumers cannot read");
         let mut delays = Kind::ALL.into_iter().map(Kind::property);
         if let Some(delay) = delays.find(|it| self.properties.contains_key(*it)) {
             bail!("properties: remove {delay}; a row has its due time in `dueMs` or --due");
         }
+        let mut properties = self.properties.iter();
+        properties
+            .try_for_each(|(name, value)| check_property(name.as_bytes(), value.as_bytes()))
+            .map_err(shorten)
+    }
 
+    /// The send that this row stands for. It is the same at the command, which signs it, and at
+    /// every proxy.
+    pub(crate) fn to_send(&self, now_ms: EpochMs) -> anyhow::Result<Command> {
+        self.check(now_ms)?;
+        let due_ms = self.due_ms.to_string();
         let unique_key = message_id::unique_key(u128::from_be_bytes(self.digest()));
-        let unique_key = self.property(name::UNIQ_KEY).unwrap_or(&unique_key);
+        let unique_key = self.given_unique_key().unwrap_or(&unique_key);
         let given = self.properties.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let given = given.filter(|(given, _)| *given != name::UNIQ_KEY);
         let added = [(name::UNIQ_KEY, unique_key), (name::START_DELIVER_TIME, due_ms.as_str())];

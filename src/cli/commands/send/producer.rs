@@ -32,13 +32,11 @@ use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
-use crate::remoting::route::{
-    BrokerId, QueueData, QueueMapping, broker_addresses, queues, write_queues,
-};
+use crate::remoting::route::{BrokerId, QueueMapping, broker_addresses, queues, write_queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::NOTHING_STORED;
-use crate::timers::export_format::{ExportRecord, NEW_TOPIC_QUEUES, TEMPLATE_TOPIC};
+use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -322,10 +320,7 @@ fn no_writable_broker(topic: &str) -> Unsupported {
 
 /// Each writable queue of the route is equally likely.
 fn random_destination(route: &[u8], rng: &mut impl Rng) -> anyhow::Result<Option<SendDestination>> {
-    let mut choices = write_queues(route)?;
-    if queues(route)?.iter().any(QueueData::is_template) {
-        choices.retain(|(_, queue)| *queue < NEW_TOPIC_QUEUES);
-    }
+    let choices = write_queues(route)?;
     let mut addresses = broker_addresses(route)?;
     Ok(choices.choose(rng).and_then(|(master, queue)| {
         let (broker, address) = (master.name.clone(), addresses.remove(master)?);
@@ -437,6 +432,7 @@ mod tests {
     use rand::rngs::StdRng;
 
     use super::*;
+    use crate::remoting::route::NEW_TOPIC_QUEUES;
 
     #[test]
     fn properties_carry_only_the_current_due_time() {

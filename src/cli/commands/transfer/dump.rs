@@ -120,7 +120,7 @@ impl Dump {
             if let Some(name) = row.name().map(str::as_bytes) {
                 check_name(name).map_err(|cause| format!("the name {} {cause}", Excerpt(name)))?;
             }
-            row.to_send(self.now_ms).map_err(|err| err.to_string())?;
+            row.check(self.now_ms).map_err(|err| err.to_string())?;
             Ok(row)
         });
         Ok(DumpRow { line, row })
