@@ -3,6 +3,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod ending;
+pub(crate) mod import_kind;
 pub(crate) mod runs;
 pub(crate) mod stamp;
 pub(crate) mod unfinished;

@@ -21,6 +21,7 @@ mod series;
 mod stamp_bound;
 mod table;
 mod transactions;
+mod unfinished_replaces;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
@@ -29,7 +30,7 @@ use anyhow::anyhow;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
-pub(crate) use self::imports::{ImportKind, ImportVerdict, ImportedName, NamedImport};
+pub(crate) use self::imports::{ImportVerdict, ImportWithdrawal, ImportedName, NamedImport};
 use self::open_halves::OpenHalves;
 use self::rounds::{MAX_CONCURRENT_ROUNDS, RoundQueue};
 use self::send::TIMED_OUT;

@@ -18,6 +18,7 @@ mod cancel_records;
 mod cancelled;
 mod dedup;
 mod destination;
+mod ended_keys;
 mod evacuator;
 mod expired;
 mod export;

@@ -5,6 +5,9 @@ use utoipa::IntoParams;
 
 /// The number of lines in one request.
 pub(crate) const MAX_ROWS: usize = 10_000;
+/// What happens this long before the time of a dump still wins over its rows. A time that is too late
+/// would hide a cancel, and one that is too early does no harm.
+pub(crate) const DUMP_MARGIN_MS: i64 = 1_000;
 /// Why a named row that is older than [`super::transfer::MAX_JUDGED_AGE_MS`] is rejected.
 pub(crate) const DUMP_TOO_OLD: &str = "the dump is over 55 minutes old, so a later cancel of a name \
     may no longer be known; take a new dump, or repeat with --again to import it anyway";

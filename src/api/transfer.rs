@@ -123,8 +123,9 @@ pub(crate) struct ImportResult {
     /// The id in the request's line, or `line-N` if that could not be read.
     pub(crate) id: String,
     pub(crate) outcome: ImportOutcome,
-    /// Why its name, or an earlier line, made it `Known(None)`. Not part of the text form.
-    pub(crate) skipped: Option<&'static str>,
+    /// Why it is skipped or undecided, or what else its import has changed. The text form has it
+    /// unless the line is skipped.
+    pub(crate) reason: Option<String>,
 }
 
 impl ImportResult {
@@ -132,13 +133,20 @@ impl ImportResult {
         let parse = |line: &str| {
             let mut fields = line.splitn(3, ' ');
             let (word, id) = (fields.next(), fields.next().unwrap_or_default().to_owned());
-            let outcome = match (word, fields.next().map(str::to_owned)) {
-                (Some("held"), Some(id)) => ImportOutcome::Held(id),
-                (Some("known"), id) => ImportOutcome::Known(id),
-                (Some("refused"), cause) => ImportOutcome::Refused(cause.unwrap_or_default()),
-                _ => ImportOutcome::Undecided,
+            let rest = fields.next();
+            let (new, remark) = match rest.and_then(|it| it.split_once(' ')) {
+                Some((new, remark)) => (Some(new), Some(remark)),
+                None => (rest, None),
             };
-            Self { id, outcome, skipped: None }
+            let (outcome, reason) = match (word, new.map(str::to_owned)) {
+                (Some("held"), Some(new)) => (ImportOutcome::Held(new), remark),
+                (Some("known"), new) => (ImportOutcome::Known(new), remark),
+                (Some("refused"), _) => {
+                    (ImportOutcome::Refused(rest.unwrap_or_default().to_owned()), None)
+                }
+                _ => (ImportOutcome::Undecided, rest),
+            };
+            Self { id, outcome, reason: reason.map(str::to_owned) }
         };
         String::from_utf8_lossy(body).lines().map(parse).collect()
     }
@@ -147,14 +155,20 @@ impl ImportResult {
 impl fmt::Display for ImportResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = &self.id;
+        let mut remark = self.reason.as_ref();
         match &self.outcome {
-            ImportOutcome::Held(new) => writeln!(f, "held {id} {new}"),
-            ImportOutcome::Known(Some(new)) => writeln!(f, "known {id} {new}"),
-            ImportOutcome::Known(None) => writeln!(f, "known {id}"),
+            ImportOutcome::Held(new) => write!(f, "held {id} {new}")?,
+            ImportOutcome::Known(Some(new)) => write!(f, "known {id} {new}")?,
+            ImportOutcome::Known(None) => return writeln!(f, "known {id}"),
             ImportOutcome::Refused(cause) => {
-                writeln!(f, "refused {id} {}", cause.replace(char::is_control, " "))
+                write!(f, "refused {id}")?;
+                remark = Some(cause);
             }
-            ImportOutcome::Undecided => writeln!(f, "undecided {id}"),
+            ImportOutcome::Undecided => write!(f, "undecided {id}")?,
+        }
+        match remark {
+            Some(remark) => writeln!(f, " {}", remark.replace(char::is_control, " ")),
+            None => writeln!(f),
         }
     }
 }
@@ -206,11 +220,11 @@ impl From<ImportResult> for ImportedLine {
             ImportOutcome::Known(Some(id)) => (ImportStatus::Held, Some(id)),
             ImportOutcome::Undecided => (ImportStatus::Undecided, None),
             ImportOutcome::Known(None) => {
-                return Self::skipped(result.skipped.unwrap_or(COMPLETED));
+                return Self::skipped(result.reason.as_deref().unwrap_or(COMPLETED));
             }
             ImportOutcome::Refused(cause) => return Self::rejected(cause),
         };
-        Self { status, id, reason: None }
+        Self { status, id, reason: result.reason }
     }
 }
 
@@ -240,6 +254,9 @@ pub(crate) struct CheckedMessage {
     pub(crate) is_restored: bool,
     /// The marks of the proxies that have held it, oldest first.
     pub(crate) origins: Vec<String>,
+    /// For a row that brings its own unique key: the hash of that key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) given_key_hash: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -10,6 +10,6 @@ use utoipa::ToSchema;
 pub(crate) struct Stamp {
     /// Microseconds since 1970, increased if necessary to exceed all known stamps of the name.
     pub(crate) time: u64,
-    /// The store id of the proxy that has issued it.
+    /// The store id of the proxy that has issued it. For an imported row, a hash of the row.
     pub(crate) store: u64,
 }

@@ -5,23 +5,23 @@ mod rules;
 
 use std::collections::{HashMap, HashSet};
 
+pub(crate) use self::rules::ImportVerdict;
 use self::rules::judge;
-pub(crate) use self::rules::{ImportKind, ImportVerdict};
 use super::NameService;
 use super::one_exchange::rules::is_hold_done;
 use super::report::log_ended_series;
-use super::rounds::ROUND_STEPS;
 use super::table::NameGuard;
+use super::unfinished_replaces::ReplaceCheck;
 use crate::api::names::{
     NameAction, NameIntent, NameResult, NameSearch, NameStep, NameWithdrawal, TopicAndName,
     WithdrawalCause,
 };
 use crate::clock::EpochMs;
 use crate::domain::actor::{Actor, Means};
+use crate::domain::import_kind::ImportKind;
 use crate::domain::stamp::Stamp;
 use crate::store::Hold;
 use crate::timers::text;
-use crate::util::deadline::Deadline;
 
 /// A named message of an import.
 pub(crate) struct NamedImport {
@@ -39,6 +39,14 @@ pub(crate) struct ImportedName {
     name: NameGuard,
     earlier: EarlierMessages,
     needs_no_withdrawal: bool,
+}
+
+/// What has become of the messages that an imported one replaces.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ImportWithdrawal {
+    /// One of them may still be pending.
+    pub(crate) is_unfinished: bool,
+    pub(crate) has_ended_series: bool,
 }
 
 /// What a search says about the messages that an imported one would replace.
@@ -77,18 +85,20 @@ impl NamedImport {
         NameStep { intent, ..NameStep::find(self.of.clone(), search) }
     }
 
-    /// `latest_due_ms` is that of the message with the stamp `below`, or zero.
-    fn withdrawal(&self, below: Stamp, latest_due_ms: EpochMs) -> NameStep {
+    fn withdrawal(&self) -> NameStep {
         let actor = Actor::only_means(Means::Import);
-        let replace = NameWithdrawal::new(below, WithdrawalCause::Replace, actor);
-        let action = NameAction::Withdraw(NameWithdrawal { latest_due_ms, ..replace });
-        NameStep::new(self.of.clone(), action)
+        let replace = NameWithdrawal::new(self.stamp, WithdrawalCause::Replace, actor);
+        let withdrawal = NameWithdrawal { latest_due_ms: self.latest_due_ms, ..replace };
+        NameStep::new(self.of.clone(), NameAction::Withdraw(withdrawal))
     }
 
-    fn log_replaced_series(&self, withdrawn: &NameResult) {
-        if !self.is_series && !withdrawn.occurrences.is_empty() {
+    /// Interprets the result of its withdrawal, and logs the end of a series.
+    fn conclude(&self, withdrawn: &NameResult) -> ImportWithdrawal {
+        let has_ended_series = !self.is_series && !withdrawn.occurrences.is_empty();
+        if has_ended_series {
             log_ended_series(&self.of);
         }
+        ImportWithdrawal { is_unfinished: withdrawn.undecided.is_some(), has_ended_series }
     }
 }
 
@@ -130,7 +140,7 @@ impl ImportedName {
     }
 
     /// Whether there is evidence of another message of the name.
-    fn has_rival(&self) -> bool {
+    fn may_have_other_message(&self) -> bool {
         self.earlier == EarlierMessages::Pending || !self.name.is_uncontended()
     }
 
@@ -138,7 +148,7 @@ impl ImportedName {
     fn needs_withdrawal(&self) -> bool {
         match self.earlier {
             EarlierMessages::Replaced => false,
-            EarlierMessages::Pending | EarlierMessages::Unknown => self.has_rival(),
+            EarlierMessages::Pending | EarlierMessages::Unknown => self.may_have_other_message(),
             EarlierMessages::NotFound => {
                 !is_hold_done(self.needs_no_withdrawal, self.name.is_uncontended())
             }
@@ -195,67 +205,47 @@ impl NameService {
         results.iter().all(|it| !it.has_failed).then_some(results)
     }
 
-    /// Withdraws what these messages of a file replace. Call it once they are journaled. Returns
-    /// for each whether an earlier message may remain.
-    pub(crate) async fn withdraw_replaced(&self, held: &[ImportedName]) -> Vec<bool> {
+    /// Withdraws what these messages of a file replace. Call it once they are journaled.
+    pub(crate) async fn withdraw_replaced(&self, held: &[ImportedName]) -> Vec<ImportWithdrawal> {
         let mut positions = Vec::new();
         let mut steps = Vec::new();
         for (at, name) in held.iter().enumerate().filter(|(_, it)| it.needs_withdrawal()) {
             // The withdrawal itself makes the name contended.
-            positions.push((at, name.has_rival()));
-            steps.push(name.message.withdrawal(name.message.stamp, name.message.latest_due_ms));
+            positions.push((at, name.may_have_other_message()));
+            steps.push(name.message.withdrawal());
         }
-        let mut may_remain = vec![false; held.len()];
-        for ((at, has_rival), result) in positions.into_iter().zip(self.run_for_import(steps).await)
+        let mut withdrawals = vec![ImportWithdrawal::default(); held.len()];
+        for ((at, has_other), result) in positions.into_iter().zip(self.run_for_import(steps).await)
         {
-            held[at].message.log_replaced_series(&result);
+            withdrawals[at] = held[at].message.conclude(&result);
             // Otherwise it was only a precaution, which fails while the topic is shared.
-            may_remain[at] = has_rival && result.undecided.is_some();
+            withdrawals[at].is_unfinished &= has_other;
         }
-        may_remain
+        withdrawals
     }
 
     /// The same for messages that are pending already, because their import may have been
     /// interrupted before its withdrawal.
-    pub(crate) async fn finish_interrupted(&self, pending: &[NamedImport]) -> Vec<bool> {
-        let find = |at: usize, wants_survivor| {
-            let search = NameSearch { wants_survivor, ignores_evacuated: true, ..<_>::default() };
-            NameStep::find(pending[at].of.clone(), search)
-        };
-        // Finding a survivor costs more, and nearly every name has one message.
-        let steps: Vec<_> = (0..pending.len()).map(|at| find(at, false)).collect();
-        let found = self.run_for_import(steps).await;
-        let mut may_remain = Vec::with_capacity(pending.len());
-        for (message, found) in pending.iter().zip(&found) {
-            may_remain.push(message.kind == ImportKind::Row && found.undecided.is_some());
-        }
-        let contested: Vec<_> = (0..pending.len()).filter(|at| found[*at].pending > 1).collect();
-        let steps: Vec<_> = contested.iter().map(|at| find(*at, true)).collect();
-        let mut positions = Vec::new();
-        let mut withdrawals = Vec::new();
-        for (at, found) in contested.into_iter().zip(self.run_for_import(steps).await) {
-            if let Some(below) = found.unfinished_replace() {
-                positions.push(at);
-                withdrawals.push(pending[at].withdrawal(below, 0));
-            } else {
-                may_remain[at] |=
-                    found.undecided.is_some() || found.survivor.is_some_and(|it| !it.is_protected);
+    pub(crate) async fn finish_interrupted(
+        &self,
+        pending: &[NamedImport],
+    ) -> Vec<ImportWithdrawal> {
+        let names = Vec::from_iter(pending.iter().map(|it| it.of.clone()));
+        let search = NameSearch { ignores_evacuated: true, ..NameSearch::default() };
+        let checks = self.finish_replaces(&self.import_rounds, &names, search, Means::Import).await;
+        let conclude = |(message, check): (&NamedImport, ReplaceCheck)| {
+            if let Some(withdrawn) = &check.withdrawn {
+                return message.conclude(withdrawn);
             }
-        }
-        for (at, result) in positions.into_iter().zip(self.run_for_import(withdrawals).await) {
-            pending[at].log_replaced_series(&result);
-            may_remain[at] = result.undecided.is_some();
-        }
-        may_remain
+            let needs_full_search = check.is_contested || message.kind == ImportKind::Row;
+            let is_unfinished = (needs_full_search && check.found.undecided.is_some())
+                || check.found.survivor.is_some_and(|it| !it.is_protected);
+            ImportWithdrawal { is_unfinished, has_ended_series: false }
+        };
+        pending.iter().zip(checks).map(conclude).collect()
     }
 
-    /// Runs one round at a time, and returns one result for each step.
     async fn run_for_import(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
-        let mut results = Vec::with_capacity(steps.len());
-        for round in steps.chunks(ROUND_STEPS) {
-            let run = self.run_everywhere(&self.import_rounds, round.to_vec(), Deadline::NONE);
-            results.extend(run.await);
-        }
-        results
+        self.run_in_turn(&self.import_rounds, &steps).await
     }
 }

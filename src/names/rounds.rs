@@ -63,6 +63,19 @@ impl NameService {
         results.into_iter().map(NameResult::into_final).collect()
     }
 
+    /// For background work of any size. Runs one round at a time, and returns one result for each step.
+    pub(super) async fn run_in_turn(
+        &self,
+        queue: &RoundQueue,
+        steps: &[NameStep],
+    ) -> Vec<NameResult> {
+        let mut results = Vec::with_capacity(steps.len());
+        for round in steps.chunks(ROUND_STEPS) {
+            results.extend(self.run_everywhere(queue, round.to_vec(), Deadline::NONE).await);
+        }
+        results
+    }
+
     async fn run_in_rounds(
         &self,
         queue: &RoundQueue,

@@ -7,19 +7,15 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::NameService;
-use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, PendingOccurrence, TopicAndName,
-    WithdrawalCause,
-};
+use crate::api::names::{NameResult, NameSearch, NameStep, PendingOccurrence, TopicAndName};
 use crate::api::status::ConditionCode;
 use crate::clock::EpochMs;
 use crate::dispatch::recent_runs::{HeldBack, name_of};
-use crate::domain::actor::{Actor, Means};
+use crate::domain::actor::Means;
 use crate::domain::runs::{MAX_CLOCK_DIFFERENCE_MS, Run};
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
 use crate::store::{ChangeError, Hold, TimerId};
-use crate::util::deadline::Deadline;
 
 const MAX_QUEUED_NAMES: usize = 100_000;
 /// Few enough that the lookups of requests do not wait long behind them.
@@ -111,49 +107,29 @@ pub(crate) fn series_checker(
         while receiver.recv_many(&mut names, MAX_QUEUED_NAMES).await > 0 {
             sleep(LINGER).await;
             for round in std::mem::take(&mut names).chunks(NAMES_PER_ROUND) {
-                finish_replaces(&service, round, &problems).await;
+                check_round(&service, round, &problems).await;
             }
         }
     };
     (sender, task)
 }
 
-async fn finish_replaces(service: &NameService, names: &[TopicAndName], problems: &ClientProblems) {
-    // Finding a survivor costs more, and nearly every name has one message.
-    let found = names.iter().zip(find(service, names, false).await);
-    let contested = Vec::from_iter(found.filter(|(_, it)| it.pending > 1).map(|it| it.0.clone()));
-    let found = find(service, &contested, true).await;
-    let withdrawals = contested.iter().cloned().zip(&found).filter_map(|(of, found)| {
-        let below = found.unfinished_replace()?;
-        // The send that has left the replace unfinished is no longer known.
-        let actor = Actor::only_means(Means::NamedSend);
-        let withdrawal = NameWithdrawal::new(below, WithdrawalCause::Replace, actor);
-        Some(NameStep::new(of, NameAction::Withdraw(withdrawal)))
-    });
-    let withdrawals = withdrawals.collect();
+async fn check_round(service: &NameService, names: &[TopicAndName], problems: &ClientProblems) {
+    let (queue, search) = (&service.commit_rounds, NameSearch::default());
+    let checks = service.finish_replaces(queue, names, search, Means::NamedSend).await;
     // A later advance repeats what stays undecided.
-    let results = service.run_everywhere(&service.commit_rounds, withdrawals, Deadline::NONE).await;
-    if contested.is_empty() || results.iter().any(|it| it.undecided.is_some()) {
+    let is_undecided = checks.iter().flat_map(|it| &it.withdrawn).any(|it| it.undecided.is_some());
+    let contested = Vec::from_iter(names.iter().zip(checks).filter(|(_, it)| it.is_contested));
+    if contested.is_empty() || is_undecided {
         return;
     }
     // Copies with equal stamps remain. A reassignment has two for a moment.
     sleep(LINGER).await;
-    for ((of, before), after) in
-        contested.iter().zip(found).zip(find(service, &contested, false).await)
+    let steps = Vec::from_iter(contested.iter().map(|it| NameStep::find(it.0.clone(), search)));
+    for ((of, before), after) in contested.into_iter().zip(service.run_in_turn(queue, &steps).await)
     {
-        if after.pending > 1 && before.unfinished_replace() == Some(after.highest) {
+        if after.pending > 1 && before.found.unfinished_replace() == Some(after.highest) {
             problems.report(ConditionCode::SeriesDuplicated, of.topic.as_bytes(), "", &of.name);
         }
     }
-}
-
-/// Ignores the floors, because a `keep` or a skewed clock can leave a live message below one.
-async fn find(
-    service: &NameService,
-    names: &[TopicAndName],
-    wants_survivor: bool,
-) -> Vec<NameResult> {
-    let search = NameSearch { wants_survivor, ..NameSearch::default() };
-    let steps = names.iter().map(|of| NameStep::find(of.clone(), search)).collect();
-    service.run_everywhere(&service.commit_rounds, steps, Deadline::NONE).await
 }

@@ -3,26 +3,26 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::rows::DUMP_TOO_OLD;
+use crate::api::rows::{DUMP_MARGIN_MS, DUMP_TOO_OLD};
 use crate::api::transfer::MAX_JUDGED_AGE_MS;
 use crate::clock::EpochMs;
 use crate::config::{BadDelay, Policy};
+use crate::domain::import_kind::ImportKind;
 use crate::domain::stamp::Stamp;
 use crate::intercept::decide::{Decision, decide, is_half};
 use crate::intercept::schedule::{NameMode, Schedule};
 use crate::metrics::why;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::store::Hold;
+use crate::store::{Hold, unique_key_hash};
 use crate::timers::export_format::{ImportedMessage, Row};
 
 /// September 2001. A smaller number is in another unit.
 const MIN_ACCEPTED_MS: EpochMs = 1_000_000_000_000;
 /// How far the time of a dump may be ahead of the proxy's clock.
 const MAX_AHEAD_MS: i64 = 5_000;
-/// A stamp that is too late would hide a cancel, and one that is too early does no harm.
-const STAMP_MARGIN_MS: i64 = 1_000;
 
 pub(super) struct RowRules {
     policy: Policy,
@@ -38,6 +38,7 @@ pub(super) struct ValidRow {
     pub(super) accepted_ms: EpochMs,
     schedule: Schedule,
     digest: [u8; 16],
+    given_key_hash: Option<u64>,
 }
 
 impl RowRules {
@@ -84,7 +85,16 @@ impl RowRules {
             Decision::Refuse { remark, .. } => bail!(remark),
         };
         let digest = row.digest();
-        Ok(ValidRow { topic: row.topic, send, due_ms, accepted_ms, schedule, digest })
+        let given_key_hash = row.given_unique_key().map(|key| unique_key_hash(key.as_bytes()));
+        Ok(ValidRow {
+            topic: row.topic,
+            send,
+            due_ms,
+            accepted_ms,
+            schedule,
+            digest,
+            given_key_hash,
+        })
     }
 
     /// Floors show what has become of a name. Only the history shows that a row without one was
@@ -127,10 +137,15 @@ impl ValidRow {
             hold.set_expiry_ms(lateness_ms);
         }
         if let Some(naming) = &self.schedule.naming {
-            let time = (self.accepted_ms - STAMP_MARGIN_MS).cast_unsigned() * 1_000;
-            hold.set_name(&naming.name, Stamp { time, store: 0 });
+            let time = (self.accepted_ms - DUMP_MARGIN_MS).cast_unsigned() * 1_000;
+            // Two rows of one name and time need an order, in case they are imported at once.
+            hold.set_name(&naming.name, Stamp { time, store: xxh3_64(&self.digest) });
         }
-        ImportedMessage { is_row: true, ..ImportedMessage::derived(hold, &self.digest) }
+        ImportedMessage {
+            kind: ImportKind::Row,
+            given_key_hash: self.given_key_hash,
+            ..ImportedMessage::derived(hold, &self.digest)
+        }
     }
 }
 

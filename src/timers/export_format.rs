@@ -34,6 +34,7 @@ pub(crate) use self::row::Row;
 use super::describe::text;
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
+use crate::domain::import_kind::ImportKind;
 use crate::intercept::hold;
 use crate::intercept::recurrence::Recurrence;
 use crate::intercept::series::into_series;
@@ -54,8 +55,9 @@ pub(crate) struct ImportedMessage {
     /// One entry for each proxy that has held the message, oldest first.
     pub(crate) origins: Vec<Origin>,
     pub(crate) hold: Hold,
-    /// Whether it is a row of another system's dump. Its stamp is then the time of the dump.
-    pub(crate) is_row: bool,
+    pub(crate) kind: ImportKind,
+    /// For a row that brings its own unique key: the hash of that key.
+    pub(crate) given_key_hash: Option<u64>,
 }
 
 impl ImportedMessage {
@@ -64,7 +66,13 @@ impl ImportedMessage {
         assert!(!hold.has_origin(), "a new message has no former owner");
         let origin = Origin::new(derived_id(seed), &hold);
         hold.add_mark(&Mark::Origin(origin.clone()));
-        Self { id: message_id::short(origin.id.0), origins: vec![origin], hold, is_row: false }
+        Self {
+            id: message_id::short(origin.id.0),
+            origins: vec![origin],
+            hold,
+            kind: ImportKind::Line,
+            given_key_hash: None,
+        }
     }
 }
 
@@ -192,7 +200,13 @@ fn read_with_signer(
     }
     ensure!(hold.lane.broker_name() == hold.lane.broker, "broker: not a broker name");
     let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
-    Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold, is_row: false })
+    Ok(ImportedMessage {
+        id: source.id,
+        origins: origins.collect(),
+        hold,
+        kind: ImportKind::Line,
+        given_key_hash: None,
+    })
 }
 
 /// Determines who signs an imported send at delivery.

@@ -17,13 +17,17 @@ pub(super) struct MessageIdentity {
     pub(super) origins: Vec<Origin>,
     /// Whether a former owner has brought it back from a backup, despite an earlier cancel.
     pub(super) is_restored: bool,
+    /// For a row that brings its own unique key: the hash of that key.
+    pub(super) given_key_hash: Option<u64>,
     /// Always false in a peer's check. Peers check only file imports, which ignore this field.
     is_named: bool,
     key_hash: u64,
 }
 
 impl MessageIdentity {
-    pub(super) fn of(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> Self {
+    pub(super) fn of(
+        ImportedMessage { origins, hold, given_key_hash, .. }: &ImportedMessage,
+    ) -> Self {
         // Ignore a restore mark after the last origin: this import added it to a backup line.
         let earlier_origins = u8::try_from(origins.len().saturating_sub(1)).unwrap_or(u8::MAX);
         Self {
@@ -31,6 +35,7 @@ impl MessageIdentity {
             due_ms: hold.due_ms,
             origins: origins.clone(),
             is_restored: hold.is_restored() && !hold.is_restored_since(earlier_origins),
+            given_key_hash: *given_key_hash,
             is_named: hold.name().is_some(),
             key_hash: MessageKey::of(TimerId(0), hold).hash,
         }
@@ -53,6 +58,7 @@ impl MessageIdentity {
             key_hash: self.key_hash,
             is_restored: self.is_restored,
             origins: self.origins.iter().map(|origin| origin.mark.clone()).collect(),
+            given_key_hash: self.given_key_hash,
         }
     }
 
@@ -64,6 +70,7 @@ impl MessageIdentity {
             due_ms: message.due_ms,
             origins: origins.filter(|origins| !origins.is_empty())?,
             is_restored: message.is_restored,
+            given_key_hash: message.given_key_hash,
             is_named: false,
             key_hash: message.key_hash,
         })

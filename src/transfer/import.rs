@@ -13,16 +13,17 @@ use super::destination::{Destinations, may_create_topic};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
-use super::in_flight::{InFlight, Published};
+use super::in_flight::{InFlight, InFlightGuard};
 use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::{self, PeerCheck, PeerOutcomes};
 use super::{TransferError, cancel_records};
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome, ImportResult};
 use crate::domain::actor::{Actor, Means};
+use crate::domain::import_kind::ImportKind;
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::journal::Journal;
-use crate::names::{ImportedName, NameService, NamedImport};
+use crate::names::{ImportWithdrawal, ImportedName, NameService, NamedImport};
 use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::remoting::message_id;
@@ -38,6 +39,9 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 const RECOVERY_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// How far the clock of a handoff's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
+const ENDED_SERIES: &str =
+    "it has replaced a series, which has ended; if that was a mistake, register the series again";
+const ENDED_KEY: &str = "a message with its unique key was delivered, cancelled or replaced";
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
@@ -84,20 +88,20 @@ impl Page {
         let ImportedMessage { id, origins, hold, .. } = &mut message;
         let id = id.clone();
         if !self.seen.insert((hold.lane.topic.clone(), origins.last().map(|it| it.mark.clone()))) {
-            let skipped = Some("an earlier line is the same message");
-            self.results.push(ImportResult { id, outcome: ImportOutcome::Known(None), skipped });
+            let reason = Some("an earlier line is the same message".to_owned());
+            self.results.push(ImportResult { id, outcome: ImportOutcome::Known(None), reason });
             return None;
         }
         // Keep the id from the first proxy that issued a globally unique one.
         hold.set_original_id(origins.iter().map(|it| it.id).find(|id| id.is_unique()));
         self.lines.push((self.results.len(), message));
-        self.results.push(ImportResult { id, outcome: ImportOutcome::Undecided, skipped: None });
+        self.results.push(ImportResult { id, outcome: ImportOutcome::Undecided, reason: None });
         self.lines.last_mut().map(|(_, message)| &mut message.hold)
     }
 
     fn reject(&mut self, id: String, cause: String) {
         let outcome = ImportOutcome::Refused(cause);
-        self.results.push(ImportResult { id, outcome, skipped: None });
+        self.results.push(ImportResult { id, outcome, reason: None });
     }
 }
 
@@ -265,9 +269,11 @@ impl Importer {
                 journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
             }
             // Only now, so that a crash cannot leave a name without a message.
-            let unfinished = self.replace_earlier(names).await;
-            if !peers.ignores_missing {
-                for position in unfinished {
+            for (position, withdrawal) in self.replace_earlier(names).await {
+                if withdrawal.has_ended_series {
+                    results[position].reason = Some(ENDED_SERIES.to_owned());
+                }
+                if withdrawal.is_unfinished && !peers.ignores_missing {
                     results[position].outcome = ImportOutcome::Undecided;
                 }
             }
@@ -367,7 +373,12 @@ impl Importer {
             .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
             .await?;
         let source = ImportSource::Handoff { store, sequence };
-        let known = self.find_known(&lines, &identities_of(&lines), source, None, false).await?;
+        let mut known = known_outcome::find(&self.timers, &identities_of(&lines), source).await?;
+        // Every replace in the group has already covered a peer's messages.
+        if !source.is_peer(&self.peers) {
+            let messages = lines.iter().map(|(_, it)| it);
+            known_outcome::add_replaced(&self.names, messages, &mut known, source, false).await?;
+        }
         self.hold_new(lines, known, destinations, source, None, results).await?;
         if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
             receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
@@ -420,40 +431,16 @@ impl Importer {
         results: &mut [ImportResult],
     ) -> Result<PendingNames, TransferError> {
         let (source, messages) = (ImportSource::File { again }, identities_of(&lines));
+        let in_flight = self.in_flight.publish(&messages);
         // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
         // finds its messages.
-        let (published, at_peers) = peers.publish_and_ask(&self.in_flight, &messages, again).await;
-        let known = self
-            .find_known(&lines, &messages, source, Some(at_peers), peers.ignores_missing)
+        let at_peers = peers.ask(&messages, again).await;
+        let mut known = known_outcome::find(&self.timers, &messages, source).await?;
+        add_peer_outcomes(&mut known, at_peers)?;
+        let (messages, ignores_peers) = (lines.iter().map(|(_, it)| it), peers.ignores_missing);
+        known_outcome::add_replaced(&self.names, messages, &mut known, source, ignores_peers)
             .await?;
-        self.hold_new(lines, known, destinations, source, Some(published), results).await
-    }
-
-    /// What this proxy knows about each message, combined with what its peers know.
-    async fn find_known(
-        &self,
-        lines: &[ImportLine],
-        messages: &[MessageIdentity],
-        source: ImportSource,
-        at_peers: Option<PeerOutcomes>,
-        ignores_peers: bool,
-    ) -> Result<Vec<Known>, TransferError> {
-        let mut known = known_outcome::find(&self.timers, messages, source).await?;
-        let is_needed = known.iter().any(|it| it.outcome.is_none());
-        let outcomes = at_peers.filter(|result| is_needed || result.is_ok()).transpose()?;
-        for (known, outcome) in known.iter_mut().zip(outcomes.into_iter().flatten()) {
-            // A peer may know what has become of a message that this proxy cannot account for.
-            if !matches!(known.outcome, Some(ImportOutcome::Known(_))) {
-                known.outcome = ImportOutcome::most_certain(outcome, known.outcome.take());
-            }
-        }
-        // Skip this for a peer's messages, which every replace in the group has already covered.
-        if !source.is_peer(&self.peers) {
-            let messages = lines.iter().map(|(_, it)| it);
-            known_outcome::add_replaced(&self.names, messages, &mut known, source, ignores_peers)
-                .await?;
-        }
-        Ok(known)
+        self.hold_new(lines, known, destinations, source, Some(in_flight), results).await
     }
 
     async fn hold_new(
@@ -462,20 +449,23 @@ impl Importer {
         known: Vec<Known>,
         destinations: &Destinations,
         source: ImportSource,
-        published: Option<Published>,
+        in_flight: Option<InFlightGuard>,
         results: &mut [ImportResult],
     ) -> Result<PendingNames, TransferError> {
         self.files.record_activity().await?;
         let (mut submitted, mut names) = (Vec::new(), PendingNames::default());
         let is_from_peer = source.is_peer(&self.peers);
         for ((position, message), known) in lines.into_iter().zip(known) {
-            let Known { outcome, skipped, matches, name } = known;
-            let (kind, hold) = (source.kind_of(&message), message.hold);
+            let Known { outcome, reason, matches, name } = known;
+            let ImportedMessage { kind, hold, given_key_hash, .. } = message;
             if let Some(outcome) = outcome {
                 if matches!(outcome, ImportOutcome::Known(Some(_))) {
                     names.known.extend(NamedImport::of(&hold, kind).map(|it| (position, it)));
                 }
-                results[position].skipped = skipped;
+                let has_ended_key =
+                    given_key_hash.is_some() && outcome == ImportOutcome::Known(None);
+                results[position].reason =
+                    reason.or_else(|| has_ended_key.then(|| ENDED_KEY.to_owned()));
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
@@ -496,7 +486,7 @@ impl Importer {
                     Ok(outcome) => submitted.push((position, original_id, outcome)),
                     Err(reason) => {
                         results[position].outcome = ImportOutcome::Known(None);
-                        results[position].skipped = Some(reason);
+                        results[position].reason = Some(reason.to_owned());
                     }
                 }
                 names.new.extend(name.map(|it| (position, it)));
@@ -521,7 +511,7 @@ impl Importer {
         // The source drops its copy on this response, so `--flush async` is not enough.
         if self.sync().await.is_err() {
             // The messages may still be stored, and no lookup finds them until then.
-            self.names.keep_until_synced((std::mem::take(&mut names.new), published));
+            self.names.keep_until_synced((std::mem::take(&mut names.new), in_flight));
         } else if self.brokers.new_topics.wait_saved().await {
             for (position, id) in written {
                 results[position].outcome = ImportOutcome::Held(message_id::short(id.0));
@@ -531,15 +521,15 @@ impl Importer {
         Ok(names)
     }
 
-    /// Returns the positions of the lines whose name may still have an earlier message.
-    async fn replace_earlier(&self, names: PendingNames) -> Vec<usize> {
+    /// Returns the position of each line, and what has become of the earlier messages of its name.
+    async fn replace_earlier(&self, names: PendingNames) -> Vec<(usize, ImportWithdrawal)> {
         let (mut positions, new): (Vec<_>, Vec<_>) = names.new.into_iter().unzip();
         let (known_positions, known): (Vec<_>, Vec<_>) = names.known.into_iter().unzip();
         positions.extend(known_positions);
-        let mut may_remain = self.names.withdraw_replaced(&new).await;
+        let mut withdrawals = self.names.withdraw_replaced(&new).await;
         drop(new);
-        may_remain.extend(self.names.finish_interrupted(&known).await);
-        positions.into_iter().zip(may_remain).filter_map(|(at, it)| it.then_some(at)).collect()
+        withdrawals.extend(self.names.finish_interrupted(&known).await);
+        positions.into_iter().zip(withdrawals).collect()
     }
 
     /// A copy from an export file takes the due time of the original that it replaces.
@@ -568,6 +558,20 @@ impl Importer {
     }
 }
 
+/// A missing response matters only if this proxy does not know every message.
+fn add_peer_outcomes(known: &mut [Known], at_peers: PeerOutcomes) -> Result<(), TransferError> {
+    if at_peers.is_err() && known.iter().all(|it| it.outcome.is_some()) {
+        return Ok(());
+    }
+    for (known, outcome) in known.iter_mut().zip(at_peers?) {
+        // A peer may know what has become of a message that this proxy cannot account for.
+        if !matches!(known.outcome, Some(ImportOutcome::Known(_))) {
+            known.outcome = ImportOutcome::most_certain(outcome, known.outcome.take());
+        }
+    }
+    Ok(())
+}
+
 fn identities_of(lines: &[ImportLine]) -> Vec<MessageIdentity> {
     lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect()
 }
@@ -588,7 +592,10 @@ fn parse(body: &[u8], source: ImportSource, timers: &TimerService) -> Page {
                 };
                 page.reject(id.unwrap_or_else(|| format!("line-{number}")), cause.to_string());
             }
-            Ok(message) => {
+            Ok(mut message) => {
+                if !source.is_file() {
+                    message.kind = ImportKind::Handoff;
+                }
                 // The proxy that exported it may have attempted it, before or after the export.
                 if let Some(hold) = page.add(message)
                     && source.is_file()

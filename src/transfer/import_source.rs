@@ -1,8 +1,6 @@
 //! The kinds of import.
 
-use crate::names::ImportKind;
 use crate::peers::Peers;
-use crate::timers::export_format::ImportedMessage;
 
 /// Where imported messages come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,14 +18,6 @@ pub(crate) enum ImportSource {
 impl ImportSource {
     pub(super) fn is_peer(self, peers: &Peers) -> bool {
         matches!(self, Self::Handoff { store, .. } if peers.has_store(store))
-    }
-
-    pub(super) fn kind_of(self, message: &ImportedMessage) -> ImportKind {
-        match self {
-            Self::Handoff { .. } => ImportKind::Handoff,
-            Self::File { .. } if message.is_row => ImportKind::Row,
-            Self::File { .. } => ImportKind::Line,
-        }
     }
 
     pub(super) fn is_file(self) -> bool {

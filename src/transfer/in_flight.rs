@@ -16,18 +16,18 @@ use crate::store::MessageKey;
 pub(crate) struct InFlight(Mutex<Vec<Weak<HashSet<MessageKey>>>>);
 
 /// Keeps messages in flight until it is dropped.
-pub(super) struct Published {
+pub(super) struct InFlightGuard {
     _keys: Arc<HashSet<MessageKey>>,
 }
 
 impl InFlight {
-    pub(super) fn publish(&self, messages: &[MessageIdentity]) -> Published {
+    pub(super) fn publish(&self, messages: &[MessageIdentity]) -> InFlightGuard {
         let keys: HashSet<_> = messages.iter().flat_map(MessageIdentity::keys).collect();
         let keys = Arc::new(keys);
         let mut imports = self.0.lock();
         imports.retain(|it| it.strong_count() > 0);
         imports.push(Arc::downgrade(&keys));
-        Published { _keys: keys }
+        InFlightGuard { _keys: keys }
     }
 
     /// For each message, whether it is in flight. Call it before the store is searched.

@@ -2,6 +2,7 @@
 
 use super::cancelled::{self, CancelEvidence};
 use super::dedup::{self, DuplicateMatch, Duplicates};
+use super::ended_keys;
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use crate::api::changes::Transferred;
@@ -12,16 +13,12 @@ use crate::store::{HistoryGap, LookupError};
 use crate::timers::export_format::ImportedMessage;
 use crate::timers::{TimerService, TimerState};
 
-const MAY_HAVE_ENDED: &str = "cannot tell whether its name was cancelled: a proxy runs release \
-    0.6.0, has lost cancel records, or has one without a time from that release or an evacuation. \
-    Upgrade any such proxy first. To hold it anyway, repeat with --again";
-
 /// What this proxy knows about one message.
 pub(super) struct Known {
     /// `None` if the message can be held.
     pub(super) outcome: Option<ImportOutcome>,
-    /// Why its name has made the outcome `Known(None)`.
-    pub(super) skipped: Option<&'static str>,
+    /// Why its name has made the outcome `Known(None)` or `Undecided`.
+    pub(super) reason: Option<String>,
     pub(super) matches: Vec<DuplicateMatch>,
     /// Set if its name has been searched.
     pub(super) name: Option<ImportedName>,
@@ -49,13 +46,16 @@ pub(super) async fn find(
     let matches = dedup::find(timers, &wanted).await?;
     // Search cancel records second, because one is written before its message disappears.
     let evidence = cancelled::find(&timers.store, messages, source).await?;
-    let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
-        outcome: known_outcome(message, &found, evidence, source),
-        skipped: None,
-        matches: found.matches,
-        name: None,
-    };
-    Ok(messages.iter().zip(matches).zip(evidence).map(known).collect())
+    let has_ended_key = ended_keys::find(&timers.store, messages).await?;
+    let known =
+        |(((message, found), evidence), has_ended_key): (((_, Duplicates), _), bool)| Known {
+            outcome: known_outcome(message, &found, evidence, source)
+                .or(has_ended_key.then_some(ImportOutcome::Known(None))),
+            reason: None,
+            matches: found.matches,
+            name: None,
+        };
+    Ok(messages.iter().zip(matches).zip(evidence).zip(has_ended_key).map(known).collect())
 }
 
 fn known_outcome(
@@ -164,7 +164,7 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     Some((Rank::Ended, outcome))
 }
 
-/// Counts a named message as known if something later has happened to its name. Rejects it if that
+/// Counts a named message as known if something later has happened to its name. Does not hold it if that
 /// is unknown, unless the operator has accepted the risk.
 pub(super) async fn add_replaced(
     names: &NameService,
@@ -176,7 +176,7 @@ pub(super) async fn add_replaced(
     let mut imports = Vec::new();
     let mut named = Vec::new();
     for (message, known) in messages.zip(known).filter(|(_, known)| known.outcome.is_none()) {
-        if let Some(import) = NamedImport::of(&message.hold, source.kind_of(message)) {
+        if let Some(import) = NamedImport::of(&message.hold, message.kind) {
             imports.push(import);
             named.push(known);
         }
@@ -188,15 +188,25 @@ pub(super) async fn add_replaced(
         known.outcome = match verdict {
             ImportVerdict::Hold => None,
             ImportVerdict::Incomplete(_) if ignores_peers => None,
-            ImportVerdict::MayHaveEnded if again => None,
+            ImportVerdict::MayHaveEnded(_) if again => None,
             ImportVerdict::Skip(reason) => {
-                known.skipped = Some(reason);
+                known.reason = Some(reason.to_owned());
                 Some(ImportOutcome::Known(None))
             }
-            ImportVerdict::Incomplete(cause) => Some(ImportOutcome::Refused(format!(
-                "cannot tell whether a later message has replaced it: {cause}"
+            ImportVerdict::Incomplete(cause) => {
+                let cause = format!("cannot tell whether a later message has replaced it: {cause}");
+                if source.is_file() {
+                    known.reason = Some(cause);
+                    Some(ImportOutcome::Undecided)
+                } else {
+                    // Its source goes on delivering a rejected message, but not an undecided one.
+                    Some(ImportOutcome::Refused(cause))
+                }
+            }
+            ImportVerdict::MayHaveEnded(cause) => Some(ImportOutcome::Refused(format!(
+                "cannot tell whether a message of its name was cancelled after the dump: {cause}. \
+                 To import it anyway, repeat with --again"
             ))),
-            ImportVerdict::MayHaveEnded => Some(ImportOutcome::Refused(MAY_HAVE_ENDED.to_owned())),
             ImportVerdict::Reject(cause) => Some(ImportOutcome::Refused(cause.to_owned())),
         };
     }

@@ -4,16 +4,13 @@
 //! the two parts of a cancel, and survive it.
 
 use std::future::ready;
-use std::time::Duration;
 
 use hyper::Method;
-use rand::RngExt;
-use tokio::time::sleep;
 
 use super::TransferError;
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
-use super::in_flight::{InFlight, Published};
+use super::in_flight::InFlight;
 use super::known_outcome;
 use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
@@ -23,10 +20,6 @@ use crate::coordinator::Coordinator;
 use crate::peers::{FanOut, Responses};
 use crate::store::Filter;
 use crate::timers::TimerService;
-use crate::util::random::new_rng;
-
-/// How often an import asks while a peer is importing the same messages.
-const MAX_ATTEMPTS: u32 = 5;
 
 /// For each message, the outcome if a peer knows it.
 pub(super) type PeerOutcomes = Result<Vec<Option<ImportOutcome>>, TransferError>;
@@ -38,30 +31,8 @@ pub(crate) struct PeerCheck {
 }
 
 impl PeerCheck {
-    /// Publishes the messages, and then asks. Two imports that meet both step back for a random time.
-    pub(super) async fn publish_and_ask(
-        &self,
-        in_flight: &InFlight,
-        messages: &[MessageIdentity],
-        again: bool,
-    ) -> (Published, PeerOutcomes) {
-        let mut attempts = 0;
-        loop {
-            let published = in_flight.publish(messages);
-            let outcomes = self.ask(messages, again).await;
-            attempts += 1;
-            let has_met =
-                outcomes.as_ref().is_ok_and(|it| it.contains(&Some(ImportOutcome::Undecided)));
-            if !has_met || attempts == MAX_ATTEMPTS {
-                return (published, outcomes);
-            }
-            drop(published);
-            let pause_ms = new_rng().random_range(20..250);
-            sleep(Duration::from_millis(pause_ms)).await;
-        }
-    }
-
-    async fn ask(&self, messages: &[MessageIdentity], again: bool) -> PeerOutcomes {
+    /// Publish the messages as [`InFlight`] first. Those that a peer is importing too are undecided.
+    pub(super) async fn ask(&self, messages: &[MessageIdentity], again: bool) -> PeerOutcomes {
         let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
         if !self.peers.has_peers() {
             return Ok(nothing_known.outcomes);

@@ -1,6 +1,7 @@
 //! Decides whether to hold an imported message, given the search for its name. Does no I/O.
 
 use crate::api::names::NameResult;
+use crate::domain::import_kind::ImportKind;
 use crate::domain::stamp::Stamp;
 
 const REPLACED: &str = "a later request has replaced or cancelled it";
@@ -11,20 +12,10 @@ const RESCHEDULED_AFTER_DUMP: &str = "the message of its name was rescheduled af
 const BEING_DELIVERED: &str = "a message of its name is being delivered";
 const MIGRATED: &str =
     "the message with its name was migrated to a 5.x cluster, where it cannot be replaced";
-const SERIES: &str = "a series has its name; cancel the series first, or use another name";
-
-/// What the stamp of an imported message means.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ImportKind {
-    /// The message of an evacuation. It is pending, and a `keep` may have returned it, so only a
-    /// later message that is durably pending replaces it.
-    Handoff,
-    /// A line of an export or a backup, which has the stamp of its send.
-    Line,
-    /// A row of another system's dump, whose stamp is the time of the dump. That system does not
-    /// know what has become of the name since.
-    Row,
-}
+const SERIES: &str =
+    "a series has its name; use another name, or cancel the series and then take a new dump";
+const LACKS_RECORDS: &str = "a proxy runs release 0.6.0, or has lost cancel records";
+const LACKS_TIME: &str = "one has ended at a time that an evacuation or release 0.6.0 has not kept";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ImportVerdict {
@@ -33,8 +24,9 @@ pub(crate) enum ImportVerdict {
     Skip(&'static str),
     /// The search was incomplete, for this reason.
     Incomplete(String),
-    /// A message of the name may have ended after the dump, although no floor says so.
-    MayHaveEnded,
+    /// A message of the name may have ended after the dump, although no floor says so, for this
+    /// reason.
+    MayHaveEnded(&'static str),
     /// The name has something that a row may not replace.
     Reject(&'static str),
 }
@@ -48,10 +40,10 @@ impl ImportKind {
 
 pub(super) fn judge(kind: ImportKind, stamp: Stamp, found: &NameResult) -> ImportVerdict {
     let is_row = kind == ImportKind::Row;
-    let may_have_ended = found.may_miss_ending || (found.pending == 0 && found.has_untimed_ending);
     let is_superseded = match kind {
         ImportKind::Handoff => found.survivor.is_some_and(|it| it.is_protected && it.stamp > stamp),
-        ImportKind::Line | ImportKind::Row => found.highest > stamp,
+        ImportKind::Line => found.highest > stamp,
+        ImportKind::Row => found.highest.time > stamp.time,
     };
     if is_superseded {
         ImportVerdict::Skip(kind.why_superseded())
@@ -63,18 +55,20 @@ pub(super) fn judge(kind: ImportKind, stamp: Stamp, found: &NameResult) -> Impor
         ImportVerdict::Skip(reason)
     } else if let Some(cause) = &found.undecided {
         ImportVerdict::Incomplete(cause.clone())
-    } else if is_row && may_have_ended {
-        ImportVerdict::MayHaveEnded
+    } else if is_row && found.may_miss_ending {
+        ImportVerdict::MayHaveEnded(LACKS_RECORDS)
+    } else if is_row && found.pending == 0 && found.has_untimed_ending {
+        ImportVerdict::MayHaveEnded(LACKS_TIME)
     } else {
         ImportVerdict::Hold
     }
 }
 
-/// For a row whose name has no higher stamp. A message from before the dump leaves a floor below
+/// For a row whose name has no later stamp. A message from before the dump leaves a floor below
 /// the row's stamp, even if it ends later. A reschedule keeps its stamp too.
 fn why_outdated(stamp: Stamp, found: &NameResult) -> Option<&'static str> {
     let dump_ms = (stamp.time / 1_000).cast_signed();
-    if found.highest == stamp {
+    if found.highest.time == stamp.time {
         Some(SAME_DUMP)
     } else if found.rescheduled_ms >= dump_ms {
         Some(RESCHEDULED_AFTER_DUMP)
@@ -111,9 +105,10 @@ mod tests {
             (NameResult::default(), Hold, Hold),
             (highest(LATER), Skip(CHANGED_AFTER_DUMP), Skip(REPLACED)),
             (highest(STAMP), Skip(SAME_DUMP), Hold),
+            (highest(Stamp { store: 9, ..STAMP }), Skip(SAME_DUMP), Skip(REPLACED)),
             (ended(DUMP_MS - 1), Hold, Hold),
             (ended(DUMP_MS), Skip(ENDED_AFTER_DUMP), Hold),
-            (untimed(0), MayHaveEnded, Hold),
+            (untimed(0), MayHaveEnded(LACKS_TIME), Hold),
             (untimed(DUMP_MS), Skip(ENDED_AFTER_DUMP), Hold),
             (NameResult { pending: 1, ..untimed(0) }, Hold, Hold),
             (rescheduled(DUMP_MS - 1), Hold, Hold),
@@ -123,7 +118,7 @@ mod tests {
             (NameResult { pending: 1, is_due: true, ..ended(0) }, Skip(BEING_DELIVERED), Hold),
             (NameResult { migrated: Some(1), ..ended(DUMP_MS) }, Reject(MIGRATED), Hold),
             (NameResult { pending: 1, occurrence, ..ended(0) }, Reject(SERIES), Hold),
-            (NameResult { may_miss_ending: true, ..ended(0) }, MayHaveEnded, Hold),
+            (NameResult { may_miss_ending: true, ..ended(0) }, MayHaveEnded(LACKS_RECORDS), Hold),
             (silent.clone(), incomplete(), incomplete()),
             (
                 NameResult { ended_ms: DUMP_MS, ..silent.clone() },

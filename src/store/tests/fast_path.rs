@@ -10,11 +10,10 @@ use super::far::{HOUR, WAIT_TIMEOUT};
 use super::*;
 use crate::api::names::TopicAndName;
 use crate::disk::DiskOp;
+use crate::domain::import_kind::ImportKind;
 use crate::domain::stamp::Stamp;
 use crate::intercept::cancel_outcome::CancelOutcome;
-use crate::names::{
-    Applied, FastResult, FastSearch, ImportKind, Member, NameService, NamedImport, NamedSend,
-};
+use crate::names::{Applied, FastResult, FastSearch, Member, NameService, NamedImport, NamedSend};
 use crate::util::deadline::Deadline;
 
 const NAME: &str = "order-1";

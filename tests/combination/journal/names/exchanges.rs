@@ -29,7 +29,7 @@ struct Cost {
     syncs: i64,
 }
 
-fn is_exchange(request: &Request) -> bool {
+pub(super) fn is_exchange(request: &Request) -> bool {
     request.path.starts_with("/api/v1/names")
 }
 

@@ -1,9 +1,10 @@
 //! Imports in a group: each message is held once, and a name keeps its latest message.
 
-use std::thread;
+use std::{fs, thread};
 
 use super::exchanges::Pair;
 use super::sender::{named, unnamed};
+use super::series::series;
 use super::{NAME, Test};
 use crate::child_guard::poll_until;
 use crate::endpoint::Exported;
@@ -32,7 +33,7 @@ fn exported_elsewhere<const N: usize>(messages: &[Record; N]) -> [Exported; N] {
     })
 }
 
-fn is_check(request: &Request) -> bool {
+pub(super) fn is_check(request: &Request) -> bool {
     request.path.starts_with("/api/v1/import/check")
 }
 
@@ -67,7 +68,7 @@ fn two_imports_at_once_hold_each_message_once() {
         drop(checks);
         Vec::from(imports.map(|it| it.join().unwrap()))
     });
-    // Both may have stepped back every time.
+    // Both may be undecided.
     results.push(test.import_export(A, &lines));
     for line in 0..lines.len() {
         assert_eq!(results.iter().filter(|it| it[line] == "held").count(), 1, "{results:?}");
@@ -85,6 +86,19 @@ fn a_name_keeps_its_latest_message_in_any_order_of_exports() {
     assert_eq!(test.import_export(B, &[old_c, new_c]), ["known", "held"]);
     assert_eq!(test.state(A, &messages[0]), "replaced");
     test.finish(&[&messages[1], &messages[3], &messages[5]]);
+}
+
+#[test]
+fn a_line_that_replaces_a_series_says_so() {
+    let mut test = Test::single(&[]);
+    test.accept(A, &series(NAME, "1h"));
+    let messages = [named(NAME, "replace", HOUR)];
+    let [exported] = exported_elsewhere(&messages);
+    let file = test.group.members[A].settings.dir.join("export");
+    fs::write(&file, exported.line + "\n{\"messages\":1,\"complete\":true}\n").unwrap();
+    let output = test.expect_exit(A, &["import", file.to_str().unwrap()], 0);
+    assert!(output.contains("line 1: it has replaced a series"), "{output}");
+    test.finish(&[&messages[0]]);
 }
 
 #[test]

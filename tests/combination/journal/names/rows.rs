@@ -1,14 +1,20 @@
 //! The import of another system's dump: each row counts as a send at the time of the dump.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::channel;
 use std::time::Instant;
+use std::{fs, thread};
 
 use rocketmq_timer_proxy::config::times::stamp;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::Test;
 use super::access::{use_acl_file, with_acl};
+use super::exchanges::{Pair, is_exchange};
+use super::imports::is_check;
 use super::sender::{DUE, named, unnamed};
 use crate::accounts::Account;
 use crate::backend::Backend;
@@ -127,6 +133,124 @@ fn a_repeat_at_the_peer_changes_nothing_also_after_a_delivery() {
     test.deliver_now(A, &rows[1]);
 
     assert_has(&test.import_dump(B, &text, &[], 0), &["0 imported, 2 already held, 2 skipped"]);
+    test.finish(&rows.each_ref());
+}
+
+#[test]
+fn a_row_yields_to_the_end_of_a_message_with_its_unique_key() {
+    let mut test = Test::journal_pair();
+    let messages = [(); 3].map(|()| unnamed(HOUR));
+    let [cancelled, delivered, new] = &messages;
+    test.accept(A, cancelled);
+    test.accept(A, delivered);
+    let as_of = dump_time();
+    test.expect_exit(A, &["cancel", cancelled.key()], 0);
+    test.deliver_now(A, delivered);
+
+    let text = dump(&messages, as_of);
+    let skipped = "2 skipped: a message with its unique key";
+    assert_has(&test.import_dump(B, &text, &[], 0), &["1 imported", skipped]);
+    assert_has(&test.import_dump(A, &text, &[], 0), &["0 imported, 1 already held", skipped]);
+
+    // Another row of the same dump is not its predecessor.
+    test.deliver_now(B, new);
+    let mut sibling = row(new, as_of);
+    sibling["body"] = "sibling".into();
+    assert_has(&test.import_dump(B, &format!("{sibling}\n"), &[], 0), &["1 imported"]);
+    test.finish(&[delivered, new, new]);
+}
+
+#[test]
+fn one_of_two_rows_of_a_name_stays_if_two_proxies_import_them_at_once() {
+    let Pair { test, links, .. } = Pair::start();
+    let (rows, as_of) = ([A, B].map(|_| named("order", "", HOUR)), now_ms());
+    thread::scope(|scope| {
+        let mut searches = links.each_ref().map(|link| link.hold_requests(is_exchange));
+        for at in [A, B] {
+            let (endpoint, text) =
+                (test.group.members[at].endpoint.clone(), dump(&rows[at..=at], as_of));
+            scope.spawn(move || assert_eq!(endpoint.api("POST", "import/rows", &text).status, 200));
+        }
+        searches.iter_mut().for_each(|it| it.await_request());
+    });
+    let pending = Vec::from_iter(rows.iter().filter(|it| test.state(A, it) == "pending"));
+    assert_eq!(pending.len(), 1);
+    test.finish(&pending);
+}
+
+#[test]
+fn a_payment_wins_although_the_first_search_has_found_its_message() {
+    let Pair { mut test, links, .. } = Pair::start();
+    let rows = [named("order", "", HOUR)];
+    test.accept(B, &named("order", "", HOUR));
+    let as_of = dump_time();
+    // An older row changes nothing, and has the same search.
+    let (sender, searches) = channel();
+    links[B].set_hook(move |exchange| {
+        if is_exchange(&exchange.request) {
+            drop(sender.send(exchange.request.clone()));
+        }
+        exchange.pass();
+    });
+    assert_has(&test.import_dump(A, &dump(&rows, as_of - 600_000), &[], 0), &["1 skipped"]);
+    let mut before_payment = Some(links[B].forward(&searches.try_recv().unwrap()).unwrap());
+
+    // The import gets what it would if its search had just preceded the withdrawal.
+    test.accept(B, &named("order", "cancel", 0));
+    links[B].set_hook(move |exchange| {
+        match before_payment.take_if(|_| is_exchange(&exchange.request)) {
+            Some(response) => exchange.respond(response),
+            None => exchange.pass(),
+        }
+    });
+    let output = test.import_dump(A, &dump(&rows, as_of), &[], 0);
+
+    assert_has(&output, &["1 skipped: a message of its name was delivered or cancelled"]);
+    test.finish(&[]);
+}
+
+#[test]
+fn a_row_is_undecided_while_a_peer_does_not_answer_its_search() {
+    let Pair { test, links, .. } = Pair::start();
+    let rows = [named("order", "", HOUR)];
+    let text = dump(&rows, now_ms());
+    links[B].drop_requests(is_exchange);
+    let response = test.group.api(A, "POST", "import/rows", &text).json();
+    assert_eq!(response["lines"][0]["status"], "undecided", "{response}");
+    assert_has(&response.to_string(), &["cannot tell whether a later message has replaced it"]);
+
+    links[B].set_hook(|exchange| exchange.pass());
+    assert_has(&test.import_dump(A, &text, &[], 0), &["1 imported"]);
+    test.finish(&[&rows[0]]);
+}
+
+#[test]
+fn an_import_finishes_its_running_pages_after_ctrl_c_and_a_repeat_continues_it() {
+    let Pair { test, links, .. } = Pair::start();
+    let (rows, as_of) = ([(); 3].map(|()| unnamed(HOUR)), now_ms());
+    // Rows that the command skips fill the first two pages, which run at the same time.
+    let overdue = dump(&[unnamed(-HOUR)], as_of).repeat(1_999);
+    let text = rows.each_ref().map(|it| format!("{}\n", row(it, as_of))).join(&overdue);
+    let (member, flags) = (&test.group.members[A], ["--overdue", "skip"]);
+    let file = member.settings.dir.join("dump");
+    fs::write(&file, &text).unwrap();
+
+    let mut checks = links[B].hold_requests(is_check);
+    let mut command = Command::new(crate::BINARY);
+    command.env("ROCKETMQ_TIMER_PROXY_ADMIN", &member.endpoint.admin);
+    command.arg("import").arg(&file).args(flags).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    checks.await_request();
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    let mut notes = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(notes.any(|it| it.contains("interrupted; waiting")));
+    drop(checks);
+
+    let summary =
+        "4001 rows: 2 imported, 0 already held, 3998 skipped, 0 rejected, 1 not attempted";
+    assert_has(&Vec::from_iter(notes).join("\n"), &[summary, "repeat the same command"]);
+    assert_eq!(child.wait().unwrap().code(), Some(1));
+    assert_has(&test.import_dump(A, &text, &flags, 0), &["1 imported, 2 already held"]);
     test.finish(&rows.each_ref());
 }
 

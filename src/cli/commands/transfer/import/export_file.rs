@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use hyper::Method;
 
 use super::pages::{self, MAX_PAGE_BYTES};
+use super::report::UNCONFIRMED;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::transfer::{ImportOutcome, ImportQuery, ImportResult};
@@ -141,7 +142,10 @@ impl<R: Read> ImportPager<R> {
 
 impl ImportCounts {
     fn record(&mut self, numbers: &[usize], results: Vec<ImportResult>) {
-        for (number, ImportResult { id, outcome, .. }) in numbers.iter().zip(results) {
+        for (number, ImportResult { id, outcome, reason }) in numbers.iter().zip(results) {
+            if let Some(remark) = reason.as_ref().filter(|_| outcome != ImportOutcome::Undecided) {
+                note!("line {number}: {}", escaped(remark));
+            }
             match outcome {
                 ImportOutcome::Held(new) => {
                     self.held += 1;
@@ -153,8 +157,10 @@ impl ImportCounts {
                 }
                 ImportOutcome::Known(None) => self.skipped += 1,
                 ImportOutcome::Refused(cause) => self.reject(*number, &cause),
-                ImportOutcome::Undecided => self
-                    .reject(*number, "the disk or a peer has not confirmed it; retry the import"),
+                ImportOutcome::Undecided => {
+                    let cause = reason.as_deref().unwrap_or(UNCONFIRMED);
+                    self.reject(*number, &format!("{cause}; retry the import"));
+                }
             }
         }
     }

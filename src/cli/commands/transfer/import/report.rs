@@ -9,7 +9,7 @@ use crate::cli::text::escaped;
 use crate::util::text::plural;
 
 const MAX_REASONS_SHOWN: usize = 10;
-const UNCONFIRMED: &str = "the disk or a peer has not confirmed it";
+pub(super) const UNCONFIRMED: &str = "the disk or a peer has not confirmed it";
 
 #[derive(Debug, Default)]
 pub(super) struct Report {
@@ -26,11 +26,13 @@ impl Report {
         Self { total, is_dry_run, ..Self::default() }
     }
 
-    /// Counts a row, and lists it unless it is pending.
+    /// Counts a row, and lists it unless it is pending and has no remark.
     pub(super) fn add(&mut self, line: usize, name: Option<&str>, result: &ImportedLine) {
         *self.counts.entry(result.status).or_default() += 1;
         let status = match result.status {
-            ImportStatus::Imported | ImportStatus::Held => return,
+            ImportStatus::Imported | ImportStatus::Held if result.reason.is_none() => return,
+            ImportStatus::Imported => "imported",
+            ImportStatus::Held => "already held",
             ImportStatus::Skipped => "skipped",
             ImportStatus::Rejected => "rejected",
             ImportStatus::Undecided => "undecided",
