@@ -144,7 +144,8 @@ fn a_row_yields_to_the_end_of_a_message_with_its_unique_key() {
     test.accept(A, cancelled);
     test.accept(A, delivered);
     let as_of = dump_time();
-    test.expect_exit(A, &["cancel", cancelled.key()], 0);
+    let response = test.group.api(A, "DELETE", &format!("timers/{}", cancelled.key()), "");
+    assert_eq!(response.json()["complete"], true, "{response:?}");
     test.deliver_now(A, delivered);
 
     let text = dump(&messages, as_of);

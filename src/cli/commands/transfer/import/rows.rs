@@ -77,7 +77,7 @@ pub(super) async fn import(
     }
     if summary.unnamed > 0 {
         let rows = plural(summary.unnamed, "row");
-        note!("note: {rows} without a name; no cancel since the dump can stop such a row");
+        note!("note: {rows} without a name; a cancel since the dump may not stop such a row");
     }
     let mut report = Report::new(summary.total, is_dry_run);
     let pager = Pager { rows: dump.rows(), summary: &summary, options };
