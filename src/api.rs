@@ -48,6 +48,7 @@ pub(crate) mod path {
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
     pub(crate) const NAMES: &str = "/api/v1/names";
     pub(crate) const EXPORT: &str = "/api/v1/export";
+    pub(crate) const GROUP_EXPORT: &str = "/api/v1/export/group";
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const IMPORT_ROWS: &str = "/api/v1/import/rows";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";
@@ -133,6 +134,10 @@ pub(crate) mod header {
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
     /// Set on the first export page that omits messages, and on all later pages.
     pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
+    /// Set on the empty pages of a group's export that waits to begin.
+    pub(crate) const WAITING: &str = "x-timer-proxy-waiting";
+    /// On a page of a proxy's own export. It changes when messages leave for another proxy.
+    pub(crate) const OWNERSHIP: &str = "x-timer-proxy-ownership";
     /// Tells release 0.6.0 that an import reads `headerBase64`.
     pub(crate) const EXACT_HEADERS: &str = "x-timer-proxy-exact-headers";
     /// Tells release 0.6.0 that this proxy has [`super::path::CANCEL_STEPS`].

@@ -316,6 +316,11 @@ impl Peers {
         self.fan_out().gather(&request, async { Ok(PeerRemoved::default()) }).await;
     }
 
+    /// Where the peer with this store id has last responded.
+    pub(crate) fn address_of(&self, store: &str) -> Option<SocketAddr> {
+        self.table().members.all().get(store).map(|member| member.address)
+    }
+
     /// Whether `--peers` may lead to another proxy. In a group of one, it leads only to this one.
     pub(crate) async fn may_have_others(&self) -> bool {
         if !self.is_enabled() {

@@ -31,7 +31,7 @@ mod undecided;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -167,10 +167,12 @@ pub(crate) struct TimerService {
     pub(crate) saved: Arc<SavedMessages>,
     pub(crate) recent_changes: RecentChanges,
     pub(crate) claims: Arc<TopicClaims>,
-    /// The transfer service writes this field and the next.
+    /// The transfer service writes this field and the next two.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
+    /// This process's handoffs to other proxies. Each counts before its messages complete.
+    pub(crate) settled_handoffs: AtomicU64,
     /// For the cancels on the [`fast_path`].
     cancel_timeouts: Timeouts<Result<Changed, HoldError>>,
     clock: Arc<dyn Clock>,
@@ -191,6 +193,7 @@ impl TimerService {
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
+            settled_handoffs: AtomicU64::new(0),
             cancel_timeouts: Timeouts::new(),
             clock,
         }

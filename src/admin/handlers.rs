@@ -12,6 +12,7 @@ pub(super) mod consumption;
 mod errors;
 pub(super) mod expired;
 pub(super) mod extract;
+pub(super) mod group_export;
 pub(super) mod journal;
 pub(super) mod messages;
 pub(super) mod names;
@@ -30,6 +31,7 @@ pub(super) mod transactions;
 pub(super) mod transfer;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::Json;
 use axum::extract::State;
@@ -71,5 +73,11 @@ impl AdminServices {
     /// See [`crate::journal::Journal::handover_mark`].
     fn handover_mark(&self, extent: Extent) -> u32 {
         self.status.journal.as_ref().map_or(0, |journal| journal.handover_mark(extent))
+    }
+
+    /// Changes before messages leave this process for another proxy.
+    fn ownership_mark(&self) -> String {
+        let handoffs = self.timers.settled_handoffs.load(Ordering::Acquire);
+        format!("{}.{handoffs}", self.handover_mark(Extent::AllMessages))
     }
 }

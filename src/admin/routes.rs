@@ -13,9 +13,9 @@ use super::auth::{BodyLimits, RoutePolicy, authorize};
 use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, journal,
-    messages, names, overrides, peers, range_cancel, rows, selection, selection_confirm, series,
-    status, transactions, transfer,
+    AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, group_export,
+    journal, messages, names, overrides, peers, range_cancel, rows, selection, selection_confirm,
+    series, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -235,6 +235,13 @@ fn transfer_routes() -> Vec<Route> {
             .query::<SelectionQuery>()
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
+        Route::new(Get, path::GROUP_EXPORT, group_export::export)
+            .named("exportGroupMessages", "export a page of the messages of all proxies")
+            .extent(Extent::AllMessages)
+            .query::<SelectionQuery>()
+            .query::<ExportQuery>()
+            .returns_text(JSON_LINES)
+            .slow(),
         Route::new(Post, path::IMPORT, transfer::import)
             .named("importMessages", "import messages, skipping duplicates")
             .extent(Extent::AllMessages)

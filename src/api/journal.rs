@@ -230,6 +230,16 @@ impl JournalScope {
     pub(crate) fn unrecovered(&self) -> Option<&String> {
         self.changing.first().or(self.unread.first())
     }
+
+    /// Why an export with this scope is incomplete.
+    pub(crate) fn describe_unrecovered(&self) -> Option<String> {
+        Some(format!(
+            "the journal {} is being recovered, or a broker of it has been unreachable since the \
+             start, so messages may be missing; run `journal`, and export again when each queue \
+             has an owner",
+            self.unrecovered()?
+        ))
+    }
 }
 
 #[cfg(test)]

@@ -129,16 +129,26 @@ impl FanOut {
         request: impl Fn(&str) -> Request + Sync,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
+        self.gather_parsed(request, local, Response::peer_json).await
+    }
+
+    /// Like [`Self::gather_each`], for responses that need not be JSON.
+    pub(crate) async fn gather_parsed<T>(
+        &mut self,
+        request: impl Fn(&str) -> Request + Sync,
+        local: impl Future<Output = Result<T, Problem>>,
+        parse: fn(&Response) -> Result<T, Problem>,
+    ) -> Responses<T> {
         let snapshot = self.own_scope();
         let own_scope = snapshot.as_ref();
         if !self.has_peers() {
             self.scopes.clear();
             let local = local.await;
-            return self.combine(own_scope, Vec::new()).with_local(local);
+            return self.combine(own_scope, Vec::new(), parse).with_local(local);
         }
         let (local, remote) =
             join(local, Box::pin(self.send_each(own_scope, &|address, _| request(address)))).await;
-        self.combine(own_scope, remote).with_local(local)
+        self.combine(own_scope, remote, parse).with_local(local)
     }
 
     /// Call it before the local request.
@@ -146,10 +156,11 @@ impl FanOut {
         self.local.as_ref()?.scope_snapshot(self.extent?)
     }
 
-    fn combine<T: Merge>(
+    fn combine<T>(
         &mut self,
         own_scope: Option<&ScopeSnapshot>,
         remote: Vec<(SocketAddr, Response)>,
+        parse: fn(&Response) -> Result<T, Problem>,
     ) -> Responses<T> {
         let own_scope = own_scope.map(|it| self.with_unused(it.finish()));
         self.scopes.extend(own_scope);
@@ -157,7 +168,7 @@ impl FanOut {
         all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
         for (address, response) in remote {
-            all.push(address.to_string(), response.peer_json());
+            all.push(address.to_string(), parse(&response));
         }
         all.errors.extend(self.outdated_peers());
         all
@@ -275,7 +286,7 @@ impl FanOut {
         let may_delegate = self.may_delegate();
         let request = |_: &str, peers| request(may_delegate && peers == 1);
         let remote = Box::pin(self.send_each(own_scope, &request)).await;
-        self.combine(own_scope, remote)
+        self.combine(own_scope, remote, Response::peer_json)
     }
 
     /// Whether the owner of every journal has responded in the last exchange.

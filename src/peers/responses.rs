@@ -22,7 +22,7 @@ pub(crate) struct Responses<T> {
     has_peers: bool,
 }
 
-impl<T: Merge> Responses<T> {
+impl<T> Responses<T> {
     pub(super) fn new(unanswered: Vec<Missing>, has_peers: bool) -> Self {
         Self {
             bodies: Vec::new(),
@@ -64,7 +64,10 @@ impl<T: Merge> Responses<T> {
     }
 
     /// Fails only if no proxy succeeded, and with 404 only if every proxy responded with 404.
-    pub(crate) fn merge(mut self) -> Result<Merged<T>, Problem> {
+    pub(crate) fn merge(mut self) -> Result<Merged<T>, Problem>
+    where
+        T: Merge,
+    {
         if self.has_peers {
             self.bodies.iter_mut().for_each(|(proxy, body)| body.label(proxy));
         }

@@ -8,6 +8,7 @@ mod send;
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -372,6 +373,7 @@ impl Evacuator {
             handoff.decided = Some(outcomes);
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }
+        self.timers.settled_handoffs.fetch_add(1, Ordering::Release);
         self.unreported.refused.clear();
         self.unreported.ids.truncate(MAX_MESSAGES);
         for (message, outcome) in std::mem::take(&mut handoff.messages).into_iter().zip(outcomes) {

@@ -84,14 +84,13 @@ export async function bulkCancel(ids) {
   };
 }
 
-/** One page of this proxy's messages. `next` is empty on the last one. @param {Query} query */
+/** One page of the group's messages. `next` is empty on the last one. @param {Query} query */
 export async function exportPage(query) {
-  const response = await send("GET", `export${queryString(query)}`);
+  const response = await send("GET", `export/group${queryString(query)}`);
   return {
     lines: await response.text().catch(failWithoutResponse),
     next: response.headers.get("x-timer-proxy-next") ?? "",
     isPartial: response.headers.has("x-timer-proxy-partial"),
-    excludes: response.headers.get("x-timer-proxy-excludes") ?? "",
   };
 }
 

@@ -1,4 +1,4 @@
-// Downloads this proxy's messages of a selection, in the format of the command `export`.
+// Downloads the messages of a selection, in the format of the command `export`.
 
 /** @import {Filter} from "./message-search.js" */
 /** @import {Task} from "./progress.js" */
@@ -10,21 +10,18 @@ import { messageCount, t } from "./i18n.js";
 import { Progress } from "./progress.js";
 import { selectionSummary } from "./selection-summary.js";
 import { runStep, selectionOf } from "./selection.js";
-import { parseTime } from "./time-input.js";
 
 const PAGE_SIZE = "10000";
 /** The browser keeps the file in memory. */
 const MAX_MEBIBYTES = 256;
 
-/** `loss` is empty if the file is complete. @typedef {{parts: Blob[], count: number, excludes: string, loss: string}} Pages */
+/** `loss` is empty if the file is complete. @typedef {{parts: Blob[], count: number, loss: string}} Pages */
 
 /** @param {Filter} filter @param {Task} task @returns {Promise<Pages>} */
 async function loadPages(filter, task) {
-  // Each page would move a relative time of the send.
-  const [sentFrom, sentTo] = [filter.sentFrom, filter.sentTo].map((it) => it && String(parseTime(it).atMs));
-  const query = { ...selectionOf(filter), sentFrom, sentTo, limit: PAGE_SIZE, after: "" };
+  const query = { ...selectionOf(filter), limit: PAGE_SIZE, after: "" };
   /** @type {Pages} */
-  const pages = { parts: [], count: 0, excludes: "", loss: "" };
+  const pages = { parts: [], count: 0, loss: "" };
   let bytes = 0;
   try {
     do {
@@ -38,7 +35,6 @@ async function loadPages(filter, task) {
       }
       pages.parts.push(part);
       pages.count += page.lines.split("\n").length - 1;
-      pages.excludes = page.excludes;
       if (page.isPartial) pages.loss = t("Some messages could not be read.");
       query.after = page.next;
     } while (query.after);
@@ -58,26 +54,24 @@ export async function openExport(filter) {
   async function submit() {
     const running = progress.run((task) => loadPages(filter, task));
     progress.focus();
-    const { parts, count, excludes, loss } = await running;
+    const { parts, count, loss } = await running;
     const trailer = `${JSON.stringify({ messages: count, complete: !loss })}\n`;
     url = URL.createObjectURL(new Blob([...parts, trailer], { type: "application/x-ndjson" }));
     const name = `timers-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}Z.jsonl`;
     const link = html("a", { href: url, download: name }, name);
     link.click();
-    const warning = t("Without the messages of {proxies}. Export in their consoles too.", { proxies: excludes });
     const result = html(
       "div",
       { id: "outcomes" },
       notice(loss ? "warning" : "good", t("Exported · {messages}", { messages: messageCount(count) }), link),
       loss && notice("bad", t("Incomplete: {loss}", { loss })),
-      excludes && notice("warning", warning),
     );
     return [result];
   }
   await openDialog({
     title: t("Export"),
     progress: progress.element,
-    content: [selectionSummary(filter), dim(t("The file has this proxy's matching messages, with their bodies."))],
+    content: [selectionSummary(filter), dim(t("The file has all matching messages, with their bodies."))],
     submitLabel: t("Export"),
     submit,
   });

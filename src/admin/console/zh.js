@@ -265,9 +265,8 @@ export const zh = {
   "To bring the earlier ones back, import an export that has them with --restore-replaced, within 55 minutes of the cancel.":
     "如需找回更早的消息，请在取消后 55 分钟内，用 --restore-replaced 导入包含它们的导出文件。",
   Export: "导出",
-  "The file has this proxy's matching messages, with their bodies.": "文件包含本定时代理上匹配的消息及其消息体。",
+  "The file has all matching messages, with their bodies.": "文件包含所有匹配的消息及其消息体。",
   "Exported · {messages}": "已导出 · {messages}",
-  "Without the messages of {proxies}. Export in their consoles too.": "不含 {proxies} 的消息。请也在其控制台中导出。",
   "Some messages could not be read.": "部分消息无法读取。",
   "The export was stopped. No file has been saved.": "导出已停止，未保存文件。",
   "This is over {size} MiB. Select less, or use the command export.":

@@ -58,21 +58,27 @@ impl<T: Serialize + DeserializeOwned> GroupCursor<T> {
     }
 
     pub(super) fn encode(&self, subject: &Subject) -> String {
-        let json = serde_json::to_vec(&(self.now_ms, &self.parts)).unwrap_or_default();
-        let body = URL_SAFE_NO_PAD.encode(json);
-        format!("{body}.{}", checksum(&body, subject))
+        encode_for(&(self.now_ms, &self.parts), subject)
     }
 
-    /// `None` if the text is damaged, or is for another subject.
     pub(super) fn decode(text: &str, subject: &Subject) -> Option<Self> {
-        let (body, sum) = text.split_once('.')?;
-        if text.len() > MAX_TEXT_BYTES || sum != checksum(body, subject) {
-            return None;
-        }
-        let json = URL_SAFE_NO_PAD.decode(body).ok()?;
-        let (now_ms, parts) = serde_json::from_slice(&json).ok()?;
+        let (now_ms, parts) = decode_for(text, subject)?;
         Some(Self { now_ms, parts })
     }
+}
+
+pub(super) fn encode_for(value: &impl Serialize, subject: &Subject) -> String {
+    let body = URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).unwrap_or_default());
+    format!("{body}.{}", checksum(&body, subject))
+}
+
+/// `None` if the text is damaged, or is for another subject.
+pub(super) fn decode_for<T: DeserializeOwned>(text: &str, subject: &Subject) -> Option<T> {
+    let (body, sum) = text.split_once('.')?;
+    if text.len() > MAX_TEXT_BYTES || sum != checksum(body, subject) {
+        return None;
+    }
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()
 }
 
 impl Token {

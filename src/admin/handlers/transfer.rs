@@ -9,11 +9,12 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
-use super::Api;
 use super::extract::{ApiCall, bounded, invalid_cursor, outdated_caller, parse_after, parse_body};
 use super::selection_parser::parse_selection;
+use super::{AdminServices, Api};
 use crate::api::header;
 use crate::api::problem::Problem;
+use crate::api::selection::SelectionQuery;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
     ImportChecked, ImportQuery, MigrationReport, MigrationRequest, MigrationReserved, ResolveQuery,
@@ -35,12 +36,40 @@ const DEFAULT_PAGE_SIZE: usize = 5_000;
 /// The history records the address of a migration's target.
 const MAX_ADDRESS_BYTES: usize = 200;
 
-fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
+pub(super) fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     bounded("limit", limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)
 }
 
+/// A page of an export.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) lines: Bytes,
+    pub(super) next: Option<String>,
+    pub(super) is_partial: bool,
+}
+
+impl IntoResponse for Page {
+    fn into_response(self) -> Response {
+        let next = self.next.map(|cursor| [(header::NEXT, cursor)]);
+        let partial = self.is_partial.then_some([(header::PARTIAL, "true")]);
+        ([(CONTENT_TYPE, JSON_LINES)], next, partial, self.lines).into_response()
+    }
+}
+
 pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
-    let (mut given, ExportQuery { after, limit }) = call.selection_and::<ExportQuery>()?;
+    let (given, query) = call.selection_and::<ExportQuery>()?;
+    let page = read_page(&api, given, query).await?;
+    let ownership = [(header::OWNERSHIP, api.ownership_mark())];
+    let has_others = api.peers.may_have_others().await;
+    let excludes = has_others.then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
+    Ok((ownership, excludes, page).into_response())
+}
+
+pub(super) async fn read_page(
+    api: &AdminServices,
+    mut given: SelectionQuery,
+    ExportQuery { after, limit }: ExportQuery,
+) -> Result<Page, Problem> {
     let parse = |text: String| ExportCursor::parse(&text).ok_or_else(invalid_cursor);
     let cursor = after.map(parse).transpose()?;
     if cursor.is_some_and(|cursor| cursor.has_range()) {
@@ -57,11 +86,11 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
     let limit = page_size(limit)?;
     let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
     let page = transfer::export(&api.timers, &api.status.metrics, selection, cursor, limit).await?;
-    let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
-    let partial = (page.is_partial || is_recovering).then_some([(header::PARTIAL, "true")]);
-    let has_others = api.peers.may_have_others().await;
-    let excludes = has_others.then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
-    Ok(([(CONTENT_TYPE, JSON_LINES)], next, partial, excludes, page.lines).into_response())
+    Ok(Page {
+        lines: page.lines.into(),
+        next: page.next.map(|cursor| cursor.to_string()),
+        is_partial: page.is_partial || is_recovering,
+    })
 }
 
 pub(crate) async fn import(

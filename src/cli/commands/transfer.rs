@@ -1,6 +1,7 @@
 //! `export`, `import`, `evacuate` and `migrate`: transfer held messages, one page at a time.
 
 pub(crate) mod dump;
+mod export;
 mod export_pages;
 mod flags;
 mod import;
@@ -8,9 +9,6 @@ mod migrate;
 mod takeover;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufWriter, IsTerminal, Write, stdout};
-use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,20 +16,14 @@ use anyhow::{Context, bail};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
-use self::export_pages::ExportPages;
 pub(crate) use self::flags::TransferCommand;
 use self::takeover::{await_load, is_loading};
 use crate::api::client::Request;
 use crate::api::path;
-use crate::api::selection::SelectionQuery;
-use crate::api::status::{ConditionCode, Status};
 use crate::api::transfer::{EvacuateQuery, Evacuated};
 use crate::cli::commands::admin::AdminOptions;
-use crate::cli::commands::export_trailer::ExportTrailer;
 use crate::cli::text::{Text, escaped};
 use crate::clock::{Clock, SystemClock};
-use crate::config::times::{parse_time, stamp};
-use crate::util::permissions::close_to_others;
 use crate::util::text::plural;
 
 /// How long to wait for a handoff in doubt to be resolved.
@@ -75,7 +67,7 @@ pub(crate) async fn run(
     command: TransferCommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        TransferCommand::Export { selection } => export(proxy, selection.into()).await,
+        TransferCommand::Export(args) => export::run(proxy, args).await,
         TransferCommand::Import(args) => import::run(proxy, &args).await,
         TransferCommand::Evacuate { to } => evacuate(proxy, &to).await,
         TransferCommand::Migrate(options) => migrate::run(proxy, &options).await,
@@ -106,55 +98,6 @@ async fn hand_off(
         }
         sleep(RETRY_INTERVAL).await;
     }
-}
-
-async fn export(proxy: &AdminOptions, mut selection: SelectionQuery) -> anyhow::Result<ExitCode> {
-    if stdout().is_terminal() {
-        bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
-    }
-    // The shell has created the file. Some file systems have no modes, and the export is still due.
-    let output = stdout().as_fd().try_clone_to_owned().map(File::from);
-    if let Err(err) = output.and_then(|file| close_to_others(&file)) {
-        note!("note: other users can read the output, whose mode cannot be changed: {err}");
-    }
-    let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
-    let now_ms = SystemClock::new().wall_ms();
-    // Every page must have the same send times.
-    for time in [&mut selection.sent_from, &mut selection.sent_to].into_iter().flatten() {
-        *time = stamp(parse_time(time, now_ms)?);
-    }
-    let mut pages = ExportPages::new(proxy, selection, None);
-    let result = loop {
-        let lines = match pages.next().await {
-            Ok(Some(lines)) => lines,
-            Ok(None) => break Ok(pages.excluded),
-            Err(err) if !pages.has_begun => return Err(err),
-            Err(err) => break Err(err),
-        };
-        out.write_all(&lines).context("cannot write to stdout")?;
-        progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported", None);
-    };
-    let trailer = ExportTrailer { messages: progress.done, complete: result.is_ok() };
-    writeln!(out, "{}", serde_json::to_string(&trailer)?).context("cannot write to stdout")?;
-    out.flush().context("cannot write to stdout")?;
-    let excluded =
-        result.with_context(|| format!("exported only {}", plural(progress.done, "message")))?;
-    note!("exported {}", plural(progress.done, "message"));
-    let status = proxy.send(Request::get(path::STATUS)).await;
-    if let Ok(status) = status.and_then(|it| Ok(it.json::<Status>()?))
-        && status.conditions.iter().any(|it| it.code == ConditionCode::SeriesPaused)
-    {
-        note!(
-            "the export lacks the pauses of series, which `status` lists; set them before an import"
-        );
-    }
-    if let Some(peers) = excluded {
-        note!(
-            "PARTIAL: the export has only this proxy's messages. Export each of its peers too: \
-             {peers}"
-        );
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn evacuate(proxy: &AdminOptions, to: &str) -> anyhow::Result<ExitCode> {

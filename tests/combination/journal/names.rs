@@ -9,6 +9,7 @@ mod cut_over;
 mod exchanges;
 mod expired_cancels;
 mod expiry;
+mod group_export;
 mod heartbeats;
 mod imports;
 mod modes;

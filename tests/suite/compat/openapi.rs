@@ -164,6 +164,7 @@ async fn operations_have_unique_ids_and_the_limits_that_the_proxy_enforces() {
         ("get", "timers", "", "limit"),
         ("delete", "timers", "topic=a&key=b&", "expect"),
         ("get", "export", "", "limit"),
+        ("get", "export/group", "", "limit"),
         ("get", "changes", "", "limit"),
         ("get", "forecast", "", "count"),
     ] {

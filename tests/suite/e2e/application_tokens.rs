@@ -95,6 +95,7 @@ async fn every_other_request_is_forbidden() {
     assert_eq!(allowed.join(" "), expected);
     for request in [
         "GET /api/v1/export",
+        "GET /api/v1/export/group",
         "GET /api/v1/timers?topic=Orders",
         "GET /api/v1/timers?key=A",
         "GET /api/v1/timers?key=A&topic=Rides",

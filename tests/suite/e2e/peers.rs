@@ -136,7 +136,11 @@ async fn an_export_in_a_group_of_one_is_not_partial() {
 
     let mut export = std::process::Command::new(crate::BINARY);
     let output = Output::of(export.args(["export", "--admin", OWN_ADDRESS]));
-    assert!(output.succeeded() && !output.stderr.contains("PARTIAL"), "{}", output.text());
+    assert!(
+        output.succeeded() && output.stdout.contains(r#""complete":true"#),
+        "{}",
+        output.text()
+    );
     proxy.stop().await;
 }
 

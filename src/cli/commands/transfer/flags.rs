@@ -2,25 +2,22 @@
 
 use clap::Subcommand;
 
+use super::export::ExportArgs;
 use super::import::ImportArgs;
 use super::migrate::MigrateArgs;
-use crate::cli::selection_flags::SelectionArgs;
 use crate::cli::value_parsers::host_port;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TransferCommand {
     /// Back up pending messages to stdout as JSON Lines.
     ///
-    /// Covers only this proxy, not its peers. The proxy keeps serving. The last line has the
-    /// message count; a file without it is incomplete.
+    /// Covers this proxy and its peers, which keep serving. The last line has the message count; a
+    /// file without it is incomplete. After Ctrl-C, it prints the command that continues the file.
     ///
-    /// Exit codes: 0 complete, 1 failed or some messages are unreadable. The file then has those
-    /// that could be read.
+    /// Exit codes: 0 complete, 1 failed, interrupted, a proxy did not respond or some messages are
+    /// unreadable. The file then has those that could be read.
     #[command(visible_alias = "backup")]
-    Export {
-        #[command(flatten)]
-        selection: SelectionArgs,
-    },
+    Export(ExportArgs),
     /// Restore messages from an export file, or import the timers of another system.
     ///
     /// Safe to repeat: messages that this proxy or a peer holds, has delivered or has cancelled are

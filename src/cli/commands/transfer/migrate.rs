@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::stay_rules::StayRules;
 use super::TransferProgress;
-use super::export_pages::ExportPages;
+use super::export_pages::{Coverage, ExportPages, ExportPosition};
 use crate::api::selection::SelectionQuery;
 use crate::api::transfer::{ExportedMessage, MigrationReport};
 use crate::app::Signals;
@@ -153,7 +153,8 @@ async fn check_brokers(producer: &mut Producer) -> anyhow::Result<()> {
 impl Migration<'_> {
     async fn run(&mut self) -> anyhow::Result<()> {
         let selection = SelectionQuery::of_range(self.options.topic.clone(), None, None);
-        let mut pages = ExportPages::new(self.proxy, selection, Some(PAGE_MESSAGES));
+        let start = ExportPosition::start(Coverage::Local, selection);
+        let mut pages = ExportPages::new(self.proxy, start, Some(PAGE_MESSAGES));
         while let Some(lines) = pages.next().await? {
             let page = self.prepare_page(&lines).await?;
             if !self.options.confirm {

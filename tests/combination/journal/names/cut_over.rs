@@ -77,7 +77,7 @@ impl Terminal {
 
     /// The order and due time of each message that either proxy holds, sorted.
     fn pending(&self) -> Vec<(usize, i64)> {
-        let exports = [A, B].map(|at| self.run(at, "rocketmq-timer-proxy export").stdout).concat();
+        let exports = self.run(A, "rocketmq-timer-proxy export").stdout;
         let messages = exports.lines().filter(|line| !line.starts_with(r#"{"messages":"#));
         let mut pending = Vec::from_iter(messages.map(|line| {
             let (_, rest) = line.split_once(NAME_PREFIX).expect(line);

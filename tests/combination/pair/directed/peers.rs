@@ -222,17 +222,38 @@ fn cancel_by_key_is_reported_as_partial_while_a_peer_is_down() {
 }
 
 #[test]
-fn export_notes_that_it_omits_peers() {
-    for peers in [Peers::Other, Peers::None] {
-        check(peers, |pair| {
-            pair.hold::<1>(A);
-            pair.hold::<1>(B);
-            let output = pair.cli(A, &["export"]);
-            assert_eq!((output.code, output.stdout.matches("dueMs").count()), (Some(0), 1));
-            let has_note = output.stderr.contains("only this proxy's messages");
-            assert_eq!(has_note, peers != Peers::None, "{output:?}");
-        });
-    }
+fn an_export_covers_the_peers_or_is_incomplete() {
+    check(Peers::Other, |pair| {
+        pair.hold::<1>(A);
+        pair.hold::<1>(B);
+        let expect = |pair: &mut Pair, command: &[&str], messages: usize, complete: bool| {
+            let output = pair.cli(A, command);
+            let trailer = format!(r#"{{"messages":{messages},"complete":{complete}}}"#);
+            assert_eq!(output.stdout.lines().nth(messages), Some(&*trailer), "{output:?}");
+            assert_eq!(output.code, Some(i32::from(!complete)), "{output:?}");
+            output.stderr
+        };
+        expect(pair, &["export"], 2, true);
+        pair.kill(B);
+        assert!(expect(pair, &["export"], 1, false).contains("no response from"));
+        let notes = expect(pair, &["export", "--local"], 1, true);
+        assert!(notes.contains("only this proxy's messages"), "{notes}");
+        pair.heal();
+    });
+}
+
+#[test]
+fn an_export_of_the_group_ends_if_messages_move_to_a_finished_part() {
+    check(Peers::Other, |pair| {
+        pair.hold::<2>(A);
+        let first = pair.api(B, "GET", "export/group?limit=1", "");
+        assert_eq!(first.body.lines().count(), 1, "{first:?}");
+        let path = format!("export/group?after={}", first.header("x-timer-proxy-next").unwrap());
+        assert_eq!(pair.api(B, "GET", &path, "").body.lines().count(), 1);
+        pair.evacuate(A);
+        let rest = pair.api(B, "GET", &path, "");
+        assert_eq!(rest.status, 410, "{rest:?}");
+    });
 }
 
 #[test]

@@ -31,7 +31,7 @@ const NEUTRAL_FLAGS: [(&str, &str); 12] = [
     ("audit", "namesrv since access-key secret-key-file"),
     ("cancel", "tag expect from sent-from sent-to client contains no-backup"),
     ("evacuate", "ids"),
-    ("export", "from to tag sent-from sent-to client contains series"),
+    ("export", "from to tag sent-from sent-to client contains series local resume"),
     ("find", "tag"),
     ("forecast", "step from to"),
     (
