@@ -26,6 +26,7 @@ pub(crate) mod series;
 pub(crate) mod status;
 pub(crate) mod transactions;
 pub(crate) mod transfer;
+pub(crate) mod undo;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,8 @@ pub(crate) mod path {
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";
     pub(crate) const IMPORT_FILE: &str = "/api/v1/import/file";
     pub(crate) const IMPORT_CHECK: &str = "/api/v1/import/check";
+    pub(crate) const IMPORT_ENDINGS: &str = "/api/v1/import/endings";
+    pub(crate) const UNDO: &str = "/api/v1/undo";
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
     pub(crate) const RESERVE_MIGRATION: &str = "/api/v1/migration/reserve";
     pub(crate) const COMPLETE_MIGRATION: &str = "/api/v1/migration/complete";

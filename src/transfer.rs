@@ -32,6 +32,7 @@ mod known_outcome;
 mod lines;
 mod peer_check;
 mod reassigner;
+mod restore;
 mod saved_files;
 mod target;
 
@@ -47,6 +48,7 @@ pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
 pub(crate) use self::peer_check::PeerCheck;
 pub(crate) use self::reassigner::Reassigner;
+pub(crate) use self::restore::{Restorer, explain_old_peers};
 pub(crate) use self::saved_files::SavedFiles;
 pub(crate) use self::target::EvacuationTarget;
 #[cfg(test)]
@@ -64,6 +66,8 @@ pub(crate) enum TransferError {
     Disk(#[from] io::Error),
     #[error("cannot save the file in the data directory: {0}")]
     FileNotSaved(io::Error),
+    #[error("cannot read cancelled/ in the data directory: {0}")]
+    BackupUnreadable(io::Error),
     /// The request conflicts with this proxy's state and has had no effect.
     #[error("{0}")]
     Conflict(&'static str),

@@ -29,6 +29,7 @@ pub(super) mod series;
 pub(super) mod status;
 pub(super) mod transactions;
 pub(super) mod transfer;
+pub(super) mod undo;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -46,7 +47,7 @@ use crate::names::NameService;
 use crate::peers::{Extent, Peers};
 use crate::rows::RowImporter;
 use crate::timers::TimerService;
-use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, SavedFiles};
+use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, Restorer, SavedFiles};
 
 pub(super) type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
@@ -60,6 +61,7 @@ pub(crate) struct AdminServices {
     pub(crate) names: Arc<NameService>,
     pub(crate) importer: Arc<Importer>,
     pub(crate) rows: RowImporter,
+    pub(crate) restorer: Restorer,
     pub(crate) evacuation: EvacuatorHandle,
     pub(crate) saved_files: Arc<SavedFiles>,
     pub(crate) expired: Arc<ExpiredMessages>,

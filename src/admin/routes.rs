@@ -15,7 +15,7 @@ use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, group_export,
     journal, messages, names, overrides, peers, range_cancel, rows, selection, selection_confirm,
-    series, status, transactions, transfer,
+    series, status, transactions, transfer, undo,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -52,6 +52,7 @@ use crate::api::transfer::{
     ImportChecked, ImportQuery, ImportedLines, MigrationReport, MigrationRequest,
     MigrationReserved, ResolveQuery, SavedFileQuery,
 };
+use crate::api::undo::{EndingsRequest, EndingsResponse, SavedCancels, UndoQuery, Undone};
 use crate::overrides::Overrides;
 use crate::peers::Extent;
 
@@ -267,6 +268,21 @@ fn transfer_routes() -> Vec<Route> {
             .body::<ImportCheck>()
             .returns::<ImportChecked>()
             .limits(BodyLimits::MESSAGES),
+        Route::new(Post, path::IMPORT_ENDINGS, undo::endings)
+            .named("findEndings", "between proxies: how messages have ended")
+            .extent(Extent::AllMessages)
+            .body::<EndingsRequest>()
+            .returns::<EndingsResponse>()
+            .limits(BodyLimits::MESSAGES),
+        Route::new(Get, path::UNDO, undo::list)
+            .named("listBackups", "the bulk cancels that have a backup")
+            .returns_merged::<SavedCancels>()
+            .slow(),
+        Route::new(Post, path::UNDO, undo::undo)
+            .named("undoCancel", "restore one file of a bulk cancel at each proxy")
+            .query::<UndoQuery>()
+            .returns_merged::<Undone>()
+            .slow(),
         Route::new(Post, path::IMPORT_CANCELS, transfer::cancels)
             .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)

@@ -33,6 +33,10 @@ pub(crate) struct ImportQuery {
     /// Import although a peer gives no result. Messages that it has cancelled are restored.
     #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
     pub(crate) ignore_peers: Option<bool>,
+    /// Also bring back a named message whose successors an operator has cancelled. `again` then
+    /// also covers cancels that are over 55 minutes old, and does not ignore peers.
+    #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
+    pub(crate) restore_replaced: Option<bool>,
 }
 
 /// Why messages were saved to a file instead of being delivered.

@@ -30,7 +30,7 @@ use crate::peers::claims::SavedClaims;
 use crate::rows::RowImporter;
 use crate::setup::{ClockMonitor, SetupMonitor};
 use crate::task::JoinSetExt;
-use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, SavedFiles};
+use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, Restorer, SavedFiles};
 use crate::upstream::discovery_groups::ProxyId;
 
 impl App {
@@ -97,6 +97,7 @@ impl App {
             cancels,
             names,
             rows: self.row_importer(&importer),
+            restorer: self.restorer(&importer),
             importer,
             evacuation,
             saved_files,
@@ -126,6 +127,12 @@ impl App {
     fn row_importer(&self, importer: &Arc<Importer>) -> RowImporter {
         let history = self.context.settings.history;
         RowImporter::new(Arc::clone(importer), Arc::clone(&self.sessions), history)
+    }
+
+    fn restorer(&self, importer: &Arc<Importer>) -> Restorer {
+        let context = &self.context;
+        let (timers, history) = (Arc::clone(&context.services.timers), context.settings.history);
+        Restorer::new(Arc::clone(importer), timers, context.journal.clone(), history)
     }
 
     fn expired_messages(&self, importer: &Arc<Importer>) -> Arc<ExpiredMessages> {

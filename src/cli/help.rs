@@ -6,7 +6,7 @@ use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Run the proxy", &["serve", "check", "health"]),
-    ("Messages", &["find", "list", "cancel", "reschedule", "send", "expired"]),
+    ("Messages", &["find", "list", "cancel", "reschedule", "undo", "send", "expired"]),
     ("Monitoring", &["status", "topics", "brokers", "forecast", "observed", "audit"]),
     (
         "Delivery control",

@@ -153,6 +153,16 @@ impl Actor {
         self.0.is_some()
     }
 
+    /// Whether its cancel is an operator's decision, as opposed to an application's. A cancel by name
+    /// never is, because its floor has no actor.
+    pub(crate) fn is_operator(&self) -> bool {
+        let mut fields = self.as_str().split(',');
+        let (means, by) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
+        let is_manual = [Means::Cli, Means::Console].map(Means::as_str).contains(&means);
+        let is_single = [SelectedBy::Id, SelectedBy::Key].map(SelectedBy::as_str).contains(&by);
+        by == SelectedBy::Filter.as_str() || (is_manual && is_single)
+    }
+
     /// `None` for an unknown actor.
     pub(crate) fn describe(&self) -> Option<Box<DescribedActor>> {
         let mut fields = self.as_str().split(',');
@@ -233,6 +243,22 @@ mod tests {
         let actor = Actor::client(Means::CancellingSend, &":".repeat(1_000), long.as_bytes());
         let read = Actor::parse(actor.as_str().as_bytes());
         assert_eq!(read.describe().unwrap().account.as_deref(), Some(&long[..MAX_FIELD_BYTES]));
+    }
+
+    #[test]
+    fn an_operator_selects_by_filter_or_by_hand() {
+        for (text, expected) in [
+            ("api,filter,,,", true),
+            ("cli,id,,,", true),
+            ("console,key,,,", true),
+            ("cli,name,,,", false),
+            ("api,id,,,", false),
+            ("api,list,,,", false),
+            ("cancelling-send,,,filter,", false),
+            ("", false),
+        ] {
+            assert_eq!(Actor::parse(text.as_bytes()).is_operator(), expected, "{text}");
+        }
     }
 
     #[test]

@@ -107,7 +107,9 @@ impl ImportedName {
         if message.is_from_file() {
             message.latest_due_ms = message.latest_due_ms.max(found.latest_due_ms);
         }
-        let earlier = if found.highest.time >= message.stamp.time {
+        // A floor has only the time of its stamp. Two restored messages may share that time.
+        let own_floor = Stamp { store: 0, ..message.stamp };
+        let earlier = if found.highest >= message.stamp || found.highest == own_floor {
             EarlierMessages::Replaced
         } else if found.pending > 0 {
             EarlierMessages::Pending

@@ -227,7 +227,7 @@ impl CancelRecord {
     }
 
     /// The key of the floors of a name.
-    pub(super) fn name_key(topic: &[u8], name: &str) -> MessageKey {
+    pub(crate) fn name_key(topic: &[u8], name: &str) -> MessageKey {
         Self::transaction_key(topic, &Mark::Name(name).to_word())
     }
 

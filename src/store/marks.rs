@@ -28,6 +28,7 @@
 //! is the id under which a journal has the message. It equals the original id if there is one.
 
 mod rescheduling;
+mod restoring;
 mod runs;
 mod schedule;
 

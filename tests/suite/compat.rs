@@ -41,11 +41,12 @@ const FIRST_WITH_SERIES: &str = "de0b82c3";
 const FIRST_WITH_SERIES_PAUSES: &str = "8962cc07";
 
 /// The manual does not show them. The upgrade tests cover those that peers use.
-const INTERNAL_ROUTES: [&str; 11] = [
+const INTERNAL_ROUTES: [&str; 12] = [
     "/api/v1/cancels",
     "/api/v1/copies",
     "/api/v1/copies/cancelled",
     "/api/v1/import/check",
+    "/api/v1/import/endings",
     "/api/v1/journal/acknowledge",
     "/api/v1/names",
     "/api/v1/overrides",

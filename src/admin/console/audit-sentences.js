@@ -65,6 +65,8 @@ const ACTIONS = {
   "POST import": "import messages",
   "POST import/rows": ({ dryRun }) => (dryRun === "true" ? "validate the rows of a dump" : "import the rows of a dump"),
   "POST import/check": "check an import",
+  "POST import/endings": "check how messages have ended",
+  "POST undo": "undo the cancel {id}",
   "POST import/cancels": "import the cancels of an evacuation",
   "POST import/file": "take a stopping peer's file of saved messages",
   "POST evacuate": "transfer messages to proxy {to}",

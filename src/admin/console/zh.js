@@ -519,6 +519,8 @@ export const zh = {
   "import the rows of a dump": "导入转储文件中的行",
   "validate the rows of a dump": "校验转储文件中的行",
   "check an import": "检查待导入的消息",
+  "check how messages have ended": "检查消息的结束方式",
+  "undo the cancel {id}": "撤销取消操作 {id}",
   "import the cancels of an evacuation": "导入迁移中的取消记录",
   "take a stopping peer's file of saved messages": "接收正在停止的对等定时代理所保存的消息文件",
   "transfer messages to proxy {to}": "将消息迁移到定时代理 {to}",

@@ -52,7 +52,9 @@ impl From<TransferError> for Problem {
             | TransferError::NotJournaled(_)
             | TransferError::ReceiptsUnchecked(_)
             | TransferError::PeersUnchecked(_) => StatusCode::SERVICE_UNAVAILABLE,
-            TransferError::PartialExport(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            TransferError::PartialExport(_) | TransferError::BackupUnreadable(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
             TransferError::ExpiredCursor => StatusCode::GONE,
             TransferError::Disk(_) | TransferError::FileNotSaved(_) => {
                 StatusCode::INSUFFICIENT_STORAGE

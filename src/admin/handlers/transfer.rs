@@ -119,9 +119,14 @@ pub(crate) async fn import(
         },
         _ => ImportSource::File { again },
     };
-    let peers =
-        PeerCheck { peers: call.peers, ignores_missing: again || query.ignore_peers == Some(true) };
-    let results = Arc::clone(&api.importer).import(as_utf8(body)?, source, peers).await?;
+    let (body, ignores_peers) = (as_utf8(body)?, query.ignore_peers == Some(true));
+    let results = if query.restore_replaced == Some(true) {
+        let peers = PeerCheck { peers: call.peers, ignores_missing: ignores_peers };
+        Box::pin(api.restorer.import_with_replaced(body, again, &peers)).await?
+    } else {
+        let peers = PeerCheck { peers: call.peers, ignores_missing: again || ignores_peers };
+        Arc::clone(&api.importer).import(body, source, peers).await?
+    };
     Ok(results.iter().map(ToString::to_string).collect())
 }
 

@@ -7,6 +7,7 @@ mod flags;
 mod import;
 mod migrate;
 mod takeover;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -69,6 +70,7 @@ pub(crate) async fn run(
     match command {
         TransferCommand::Export(args) => export::run(proxy, args).await,
         TransferCommand::Import(args) => import::run(proxy, &args).await,
+        TransferCommand::Undo(args) => undo::run(proxy, args).await,
         TransferCommand::Evacuate { to } => evacuate(proxy, &to).await,
         TransferCommand::Migrate(options) => migrate::run(proxy, &options).await,
     }

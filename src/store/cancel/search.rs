@@ -50,7 +50,7 @@ pub(crate) struct NameFloors {
 }
 
 impl CancelMatches {
-    fn has_lost_floors(&self, now_ms: EpochMs) -> bool {
+    pub(crate) fn has_lost_floors(&self, now_ms: EpochMs) -> bool {
         self.horizon.own_ms.max(self.horizon.imported_ms) > now_ms
     }
 

@@ -26,6 +26,7 @@ pub(super) mod sender;
 pub(super) mod series;
 mod shared_topics;
 mod transactions;
+mod undo;
 mod upgrade;
 
 use std::path::PathBuf;

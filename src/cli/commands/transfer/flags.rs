@@ -5,6 +5,7 @@ use clap::Subcommand;
 use super::export::ExportArgs;
 use super::import::ImportArgs;
 use super::migrate::MigrateArgs;
+use super::undo::UndoArgs;
 use crate::cli::value_parsers::host_port;
 
 #[derive(Debug, Subcommand)]
@@ -32,6 +33,15 @@ pub(crate) enum TransferCommand {
     /// incomplete.
     #[command(visible_alias = "restore")]
     Import(Box<ImportArgs>),
+    /// Restore the messages of a bulk cancel, at all proxies.
+    ///
+    /// It undoes a cancel with --all or by due time, and is safe to repeat. A message stays cancelled
+    /// if its application has cancelled or sent its name since. Restored messages get new ids, and
+    /// overdue ones are delivered at once.
+    ///
+    /// Exit codes: 0 success, 1 failed, interrupted, a message was rejected or a proxy is missing,
+    /// 4 no proxy has the backup.
+    Undo(UndoArgs),
     /// Transfer all pending messages to another proxy.
     ///
     /// Use it to retire a proxy, after pointing its clients to the target. Messages keep their ids;

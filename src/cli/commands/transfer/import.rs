@@ -47,6 +47,12 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     ignore_peers: bool,
 
+    /// Also bring back a named message of the export whose successors an operator has cancelled.
+    /// What its application has cancelled stays cancelled. 55 minutes after the operator's cancel,
+    /// that can no longer be told, and it needs --again.
+    #[arg(long)]
+    restore_replaced: bool,
+
     #[command(flatten)]
     rows: RowArgs,
 
@@ -101,15 +107,17 @@ pub(super) async fn run(proxy: &AdminOptions, args: &ImportArgs) -> anyhow::Resu
         Content::Export | Content::Unreadable => {
             ensure!(
                 !args.has_row_flags(),
-                "{name} looks like an export, which takes only --again and --ignore-peers; to \
-                 import its lines as rows, add --topic, --due and --body"
+                "{name} looks like an export, which takes only --again, --ignore-peers and \
+                 --restore-replaced; to import its lines as rows, add --topic, --due and --body"
             );
-            let query = ImportQuery { again, ignore_peers };
+            let restore_replaced = args.restore_replaced.then_some(true);
+            let query = ImportQuery { again, ignore_peers, restore_replaced };
             return export_file::import(proxy, Cursor::new(bytes).chain(reader), &name, &query)
                 .await;
         }
     }
 
+    ensure!(!args.restore_replaced, "--restore-replaced needs an export, but {name} has rows");
     let remaining = MAX_DUMP_BYTES + 1 - bytes.len() as u64;
     reader.take(remaining).read_to_end(&mut bytes).with_context(|| name.clone())?;
     let limit = MAX_DUMP_BYTES >> 20;

@@ -75,6 +75,11 @@ pub(super) async fn import(
              line {{\"messages\":COUNT,\"complete\":true}}, and pass that file to send --from"
         );
     }
+    if skipped > 0 && query.restore_replaced.is_none() {
+        note!(
+            "to bring back those whose successors an operator has cancelled, add --restore-replaced"
+        );
+    }
     let defect = pager.defect();
     if let Some(defect) = &defect {
         note!("{name} is incomplete: {defect}. Imported messages remain held");

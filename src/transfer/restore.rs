@@ -1,0 +1,250 @@
+//! Brings back messages that only an operator has ended: those of a bulk cancel's backup, and those
+//! whose successors an operator has cancelled.
+//!
+//! Each becomes a new message with a derived id, so the importer recognizes a repeat. Its stamp is
+//! just above that of the cancelled message, so any later request for its name wins.
+
+mod backups;
+mod endings;
+mod rules;
+
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+
+use self::backups::BackupReader;
+use self::rules::{Goal, Judge, Verdict};
+use super::TransferError;
+use super::import::Importer;
+use super::lines::MAX_IMPORT_LINES;
+use super::peer_check::PeerCheck;
+use crate::api::client::Request;
+use crate::api::problem::Problem;
+use crate::api::transfer::{ImportOutcome, ImportResult, ImportedLine};
+use crate::api::undo::{
+    Endings, EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, SavedMessage, Undone,
+};
+use crate::api::{Merge, path};
+use crate::clock::millis;
+use crate::coordinator::Coordinator;
+use crate::journal::Journal;
+use crate::timers::export_format::{self, ImportedMessage};
+use crate::timers::{TimerService, text};
+use crate::util::background::run_in_background;
+
+pub(crate) struct Restorer {
+    importer: Arc<Importer>,
+    timers: Arc<TimerService>,
+    journal: Option<Arc<Journal>>,
+    /// The retention of the history.
+    history: Duration,
+}
+
+impl Restorer {
+    pub(crate) fn new(
+        importer: Arc<Importer>,
+        timers: Arc<TimerService>,
+        journal: Option<Arc<Journal>>,
+        history: Duration,
+    ) -> Self {
+        Self { importer, timers, journal, history }
+    }
+
+    /// The bulk cancels that have backups at this proxy.
+    pub(crate) async fn list(&self) -> Result<SavedCancels, TransferError> {
+        let dir = self.timers.settings.backup_dir.clone();
+        read_backups(move || backups::list(&dir)).await
+    }
+
+    /// Restores this proxy's file number `step` of a bulk cancel.
+    pub(crate) async fn undo(
+        &self,
+        id: u64,
+        step: usize,
+        again: bool,
+        peers: &PeerCheck,
+    ) -> Result<Undone, TransferError> {
+        let dir = self.timers.settings.backup_dir.clone();
+        let Some(mut reader) = read_backups(move || BackupReader::open(&dir, id, step)).await?
+        else {
+            return Ok(Undone::default());
+        };
+        let mut undone = Undone { files: 1, more: reader.has_next_file, ..Undone::default() };
+        loop {
+            let (lines, returned) = read_backups(move || Ok((reader.next_page()?, reader))).await?;
+            if lines.is_empty() {
+                return Ok(undone);
+            }
+            reader = returned;
+            for result in self.restore(lines, Goal::Undo, again, peers).await? {
+                undone.add(ImportedLine::from(result));
+            }
+        }
+    }
+
+    /// Imports the lines of an export, including the messages whose successors an operator has
+    /// cancelled. One result for each line that is not blank.
+    pub(crate) async fn import_with_replaced(
+        &self,
+        body: Bytes,
+        again: bool,
+        peers: &PeerCheck,
+    ) -> Result<Vec<ImportResult>, TransferError> {
+        let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+        let lines = Vec::from_iter(lines.take(MAX_IMPORT_LINES + 1).map(|it| body.slice_ref(it)));
+        if lines.len() > MAX_IMPORT_LINES {
+            return Err(TransferError::Conflict("one request may have at most 200000 lines"));
+        }
+        self.restore(lines, Goal::RestoreReplaced, again, peers).await
+    }
+
+    /// What this proxy knows about the messages. Changes nothing.
+    pub(crate) async fn find_endings(
+        &self,
+        messages: &[SavedMessage],
+    ) -> Result<EndingsResponse, TransferError> {
+        self.importer.await_recovery().await?;
+        if let Some(journal) = &self.journal {
+            journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
+        }
+        Ok(EndingsResponse { endings: endings::find(&self.timers, messages).await? })
+    }
+
+    /// One result for each line.
+    async fn restore(
+        &self,
+        lines: Vec<Bytes>,
+        goal: Goal,
+        again: bool,
+        peers: &PeerCheck,
+    ) -> Result<Vec<ImportResult>, TransferError> {
+        self.importer.check_can_hold()?;
+        let timers = Arc::clone(&self.timers);
+        let (mut results, messages) = run_in_background(move || parse(&lines, &timers)).await?;
+        let mut endings = Vec::with_capacity(messages.len());
+        for page in messages.chunks(MAX_ENDINGS) {
+            let messages = page.iter().map(|(_, it)| describe(it)).collect();
+            endings.extend(self.find_endings_in_group(EndingsRequest { messages }, peers).await?);
+        }
+        let now_ms = self.timers.now_ms();
+        let judge = Judge { goal, again, now_ms, history_ms: millis(self.history) };
+        let (mut positions, mut imports) = (Vec::new(), Vec::new());
+        for ((at, mut message), endings) in messages.into_iter().zip(endings) {
+            match judge.decide(&message.hold, &endings) {
+                Verdict::Leave(outcome, reason) => {
+                    results[at].outcome = outcome;
+                    results[at].reason = reason.map(str::to_owned);
+                    continue;
+                }
+                Verdict::Held => {
+                    results[at].outcome = ImportOutcome::Known(Some(message.id));
+                    continue;
+                }
+                // The proxy that exported it may have attempted it.
+                Verdict::ImportAsIs if message.hold.due_ms <= now_ms => {
+                    message.hold.set_maybe_sent();
+                }
+                Verdict::ImportAsIs => {}
+                Verdict::Restore(restore) => message = restore.renew(message),
+            }
+            positions.push(at);
+            imports.push(message);
+        }
+        if imports.is_empty() {
+            return Ok(results);
+        }
+        let peers = PeerCheck { peers: peers.peers.clone(), ..*peers };
+        let imported = Arc::clone(&self.importer).import_messages(imports, again, peers).await?;
+        for (at, result) in positions.into_iter().zip(imported) {
+            results[at] = ImportResult { id: std::mem::take(&mut results[at].id), ..result };
+        }
+        Ok(results)
+    }
+
+    async fn find_endings_in_group(
+        &self,
+        request: EndingsRequest,
+        peers: &PeerCheck,
+    ) -> Result<Vec<Endings>, TransferError> {
+        // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
+        // finds its endings.
+        let mut all = ask_peers(&request, peers).await?;
+        all.merge(self.find_endings(&request.messages).await?);
+        Ok(all.endings)
+    }
+}
+
+async fn ask_peers(
+    body: &EndingsRequest,
+    check: &PeerCheck,
+) -> Result<EndingsResponse, TransferError> {
+    let nothing = EndingsResponse { endings: vec![Endings::default(); body.messages.len()] };
+    if !check.peers.has_peers() {
+        return Ok(nothing);
+    }
+    let request = Request::new(Method::POST, path::IMPORT_ENDINGS).json(body);
+    let (mut peers, local) = (check.peers.clone(), || ready(Ok(nothing.clone())));
+    let mut responses = match check.ignores_missing {
+        true => peers.gather(&request, local()).await,
+        false => Coordinator::new(&mut peers).read(&request, local).await,
+    };
+    explain_old_peers(&mut responses.errors);
+    if let Some((peer, _)) =
+        responses.bodies.iter().find(|(_, it)| it.endings.len() != body.messages.len())
+    {
+        return Err(TransferError::PeersUnchecked(format!("{peer} gave an incomplete response")));
+    }
+    let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
+    if check.ignores_missing {
+        return Ok(merged.body);
+    }
+    merged.into_complete().map_err(|err| TransferError::PeersUnchecked(err.to_string()))
+}
+
+/// A merge would take the status 404 of a peer without the route for an empty result.
+pub(crate) fn explain_old_peers(errors: &mut [(String, Problem)]) {
+    for (_, problem) in errors.iter_mut().filter(|(_, it)| it.is_not_found()) {
+        *problem = Problem::conflict("its release cannot undo a cancel; upgrade it");
+    }
+}
+
+async fn read_backups<T: Send + 'static>(
+    read: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, TransferError> {
+    run_in_background(read).await.flatten().map_err(TransferError::BackupUnreadable)
+}
+
+/// A preliminary result for each line, and the valid messages with their positions.
+fn parse(
+    lines: &[Bytes],
+    timers: &TimerService,
+) -> (Vec<ImportResult>, Vec<(usize, ImportedMessage)>) {
+    let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
+    let (mut results, mut messages) = (Vec::new(), Vec::new());
+    for (at, line) in lines.iter().enumerate() {
+        let (id, outcome) = match export_format::read(line, account, now_ms) {
+            Ok(message) => {
+                let id = message.id.clone();
+                messages.push((at, message));
+                (id, ImportOutcome::Undecided)
+            }
+            Err(cause) => (format!("line-{}", at + 1), ImportOutcome::Refused(cause.to_string())),
+        };
+        results.push(ImportResult { id, outcome, reason: None });
+    }
+    (results, messages)
+}
+
+fn describe(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> SavedMessage {
+    SavedMessage {
+        topic: text(&hold.lane.topic),
+        name: hold.name().map(str::to_owned),
+        origins: origins.iter().map(|origin| origin.mark.clone()).collect(),
+        accepted_ms: hold.accepted_ms,
+        stamp_time: hold.stamp().time,
+    }
+}

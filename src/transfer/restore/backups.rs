@@ -1,0 +1,126 @@
+//! Reads the backups of bulk cancels, `cancelled/{time}-{id}-{step}.jsonl`. All calls block.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::api::undo::{MAX_ENDINGS, SavedCancel, SavedCancels};
+use crate::disk::access;
+use crate::transfer::lines::MAX_PAGE_BYTES;
+use crate::util::line_reader::LineReader;
+
+/// Ordered by time.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct BackupName {
+    at: String,
+    file: String,
+    id: u64,
+}
+
+impl BackupName {
+    fn parse(file: &str) -> Option<Self> {
+        let (rest, step) = file.strip_suffix(".jsonl")?.rsplit_once('-')?;
+        let (time, id) = rest.rsplit_once('-')?;
+        let (date, clock) = time.split_once('T')?;
+        step.parse::<u64>().ok()?;
+        let at = format!("{date}T{}", clock.replace('-', ":"));
+        Some(Self { at, file: file.to_owned(), id: u64::from_str_radix(id, 16).ok()? })
+    }
+}
+
+/// Oldest first.
+fn names_in(dir: &Path) -> io::Result<Vec<BackupName>> {
+    let mut names = access::if_exists(access::list(dir, BackupName::parse))?.unwrap_or_default();
+    names.sort();
+    Ok(names)
+}
+
+pub(super) fn list(dir: &Path) -> io::Result<SavedCancels> {
+    let mut by_id = BTreeMap::new();
+    for BackupName { at, file, id } in names_in(dir)? {
+        let id = format!("{id:016x}");
+        let first = || (SavedCancel { id: id.clone(), at, topic: None, files: 0 }, file);
+        by_id.entry(id.clone()).or_insert_with(first).0.files += 1;
+    }
+    let mut saved = SavedCancels { cancels: by_id.values().map(|(it, _)| it.clone()).collect() };
+    saved.keep_latest();
+    for cancel in &mut saved.cancels {
+        cancel.topic = topic_in(&dir.join(&by_id[&cancel.id].1));
+    }
+    Ok(saved)
+}
+
+/// All messages of a bulk cancel have one topic.
+fn topic_in(path: &Path) -> Option<String> {
+    #[derive(Deserialize)]
+    struct TopicOnly {
+        topic: String,
+    }
+    let mut lines = access::open(path).and_then(LineReader::new).ok()?;
+    let (_, line) = lines.next_line().ok()??;
+    serde_json::from_slice(line).ok().map(|it: TopicOnly| it.topic)
+}
+
+pub(super) struct BackupReader {
+    lines: LineReader<File>,
+    /// Whether the cancel has a later file.
+    pub(super) has_next_file: bool,
+}
+
+impl BackupReader {
+    /// Opens the file at this position among those of a cancel, if there is one.
+    pub(super) fn open(dir: &Path, id: u64, position: usize) -> io::Result<Option<Self>> {
+        let mut names = names_in(dir)?.into_iter().filter(|it| it.id == id).skip(position);
+        let Some(name) = names.next() else { return Ok(None) };
+        let lines = LineReader::new(access::open(&dir.join(name.file))?)?;
+        Ok(Some(Self { lines, has_next_file: names.next().is_some() }))
+    }
+
+    /// Empty at the end of the file.
+    pub(super) fn next_page(&mut self) -> io::Result<Vec<Bytes>> {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        while page.len() < MAX_ENDINGS
+            && bytes < MAX_PAGE_BYTES
+            && let Some((_, line)) = self.lines.next_line()?
+        {
+            bytes += line.len();
+            page.push(Bytes::copy_from_slice(line));
+        }
+        Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_cancel_are_listed_together_and_read_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            ("2027-01-08T20-00-01.000Z-00000000000000ab-10.jsonl", "second\n"),
+            ("2027-01-08T20-00-00.000Z-00000000000000ab-9.jsonl", "{\"topic\":\"Orders\"}\n"),
+            ("2027-01-08T20-00-02.000Z-00000000000000ab-11.jsonl.sent", "sent\n"),
+            ("2027-01-09T08-00-00.000Z-00000000000000cd-0.jsonl", "damaged\n"),
+            ("notes.jsonl", ""),
+        ] {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        let show = |it: &SavedCancel| format!("{} {} {:?} {}", it.id, it.at, it.topic, it.files);
+        assert_eq!(
+            Vec::from_iter(list(dir.path()).unwrap().cancels.iter().map(show)),
+            [
+                "00000000000000cd 2027-01-09T08:00:00.000Z None 1",
+                "00000000000000ab 2027-01-08T20:00:00.000Z Some(\"Orders\") 2",
+            ]
+        );
+        let open = |position| BackupReader::open(dir.path(), 0xab, position).unwrap();
+        let has_next = [0, 1, 2].map(|position| open(position).map(|it| it.has_next_file));
+        assert_eq!(has_next, [Some(true), Some(false), None]);
+        assert_eq!(open(1).unwrap().next_page().unwrap(), [Bytes::from("second")]);
+    }
+}
