@@ -220,10 +220,12 @@ impl ValidatedFile {
         }
         let paths = Paths::of_unsent(given, now_ms)?;
         let (name, rest) = (paths.given.display(), paths.rest.display());
-        let metadata = fs::metadata(&paths.given).with_context(|| match paths.sent.exists() {
-            true => format!("{name} was already sent and renamed to {}", paths.sent.display()),
-            false => name.to_string(),
-        })?;
+        ensure!(
+            paths.given.exists() || !paths.sent.exists(),
+            "{name} was already sent and renamed to {}",
+            paths.sent.display()
+        );
+        let metadata = fs::metadata(&paths.given).with_context(|| name.to_string())?;
         ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
         ensure!(!paths.rest.exists(), "{rest} is left from an earlier run: move it away first");
         if paths.given != given {
@@ -421,8 +423,9 @@ mod tests {
         }
         assert_eq!(sent.into_inner(), exported_ids());
         assert_eq!(fs::read_to_string(dir.path().join("a.sent")).unwrap(), EXPORT);
-        let err = send_all(&file, async |_, _| SendOutcome::Sent).await.unwrap_err().to_string();
-        assert!(err.contains("was already sent and renamed"), "{err}");
+        let err = send_all(&file, async |_, _| SendOutcome::Sent).await.unwrap_err();
+        let expected = format!("{0} was already sent and renamed to {0}.sent", file.display());
+        assert_eq!(format!("{err:#}"), expected);
     }
 
     #[tokio::test]
