@@ -333,6 +333,7 @@ fn a_file_that_is_no_dump_gets_its_remedy() {
         (b"", "the file is empty"),
         (b"\n", "the file is empty"),
         (b"(empty array)\n", "the file is empty"),
+        (b"[]\n", "the file is empty"),
         (b",,\n", "only empty rows"),
         (b"NOAUTH Authentication required.\n\n", "an error instead of a dump: \"NOAUTH"),
         (b"ERROR,\"WRONGTYPE Operation against a key\"\n", "an error instead of a dump"),

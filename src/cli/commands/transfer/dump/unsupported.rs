@@ -28,7 +28,8 @@ pub(super) fn check_bytes(bytes: &[u8]) -> anyhow::Result<()> {
 pub(super) fn check_text(text: &str) -> anyhow::Result<()> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let (first, second, last) = (lines.next(), lines.next(), lines.next_back());
-    let Some(first) = first.filter(|line| *line != "(empty array)") else {
+    let is_empty = |line: &str| second.is_none() && matches!(line, "(empty array)" | "[]");
+    let Some(first) = first.filter(|line| !is_empty(line)) else {
         bail!(
             "the file is empty: the query has failed or found nothing, or the key does not exist"
         );
