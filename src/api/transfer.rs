@@ -258,6 +258,9 @@ pub(crate) struct CheckedMessage {
     pub(crate) is_restored: bool,
     /// The marks of the proxies that have held it, oldest first.
     pub(crate) origins: Vec<String>,
+    /// It is a row or a restored message, so only an earlier import can have held it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_derived: bool,
     /// For a row that brings its own unique key: the hash of that key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) given_key_hash: Option<u64>,

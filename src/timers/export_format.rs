@@ -56,6 +56,8 @@ pub(crate) struct ImportedMessage {
     pub(crate) origins: Vec<Origin>,
     pub(crate) hold: Hold,
     pub(crate) kind: ImportKind,
+    /// It is new, so only an earlier import can have held it.
+    pub(crate) is_derived: bool,
     /// For a row that brings its own unique key: the hash of that key.
     pub(crate) given_key_hash: Option<u64>,
 }
@@ -71,6 +73,7 @@ impl ImportedMessage {
             origins: vec![origin],
             hold,
             kind: ImportKind::Line,
+            is_derived: true,
             given_key_hash: None,
         }
     }
@@ -205,6 +208,7 @@ fn read_with_signer(
         origins: origins.collect(),
         hold,
         kind: ImportKind::Line,
+        is_derived: false,
         given_key_hash: None,
     })
 }

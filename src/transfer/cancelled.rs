@@ -79,6 +79,11 @@ fn without_record(
     matches: &CancelMatches,
     message: &MessageIdentity,
 ) -> CancelEvidence {
+    // It may have been due before it was first imported, so its due time says nothing about its
+    // record. The floors of its name and the history show what has become of an earlier import.
+    if message.is_derived {
+        return CancelEvidence::NotCancelled;
+    }
     let due_ms = message.due_ms;
     let is_own = message.origins.iter().any(|origin| store.has_issued(origin.id));
     let is_before_horizon =

@@ -17,6 +17,8 @@ pub(super) struct MessageIdentity {
     pub(super) origins: Vec<Origin>,
     /// Whether a former owner has brought it back from a backup, despite an earlier cancel.
     pub(super) is_restored: bool,
+    /// It is new, so only an earlier import can have held it.
+    pub(super) is_derived: bool,
     /// For a row that brings its own unique key: the hash of that key.
     pub(super) given_key_hash: Option<u64>,
     /// Always false in a peer's check. Peers check only file imports, which ignore this field.
@@ -26,7 +28,7 @@ pub(super) struct MessageIdentity {
 
 impl MessageIdentity {
     pub(super) fn of(
-        ImportedMessage { origins, hold, given_key_hash, .. }: &ImportedMessage,
+        ImportedMessage { origins, hold, is_derived, given_key_hash, .. }: &ImportedMessage,
     ) -> Self {
         // Ignore a restore mark after the last origin: this import added it to a backup line.
         let earlier_origins = u8::try_from(origins.len().saturating_sub(1)).unwrap_or(u8::MAX);
@@ -35,6 +37,7 @@ impl MessageIdentity {
             due_ms: hold.due_ms,
             origins: origins.clone(),
             is_restored: hold.is_restored() && !hold.is_restored_since(earlier_origins),
+            is_derived: *is_derived,
             given_key_hash: *given_key_hash,
             is_named: hold.name().is_some(),
             key_hash: MessageKey::of(TimerId(0), hold).hash,
@@ -58,6 +61,7 @@ impl MessageIdentity {
             key_hash: self.key_hash,
             is_restored: self.is_restored,
             origins: self.origins.iter().map(|origin| origin.mark.clone()).collect(),
+            is_derived: self.is_derived,
             given_key_hash: self.given_key_hash,
         }
     }
@@ -70,6 +74,7 @@ impl MessageIdentity {
             due_ms: message.due_ms,
             origins: origins.filter(|origins| !origins.is_empty())?,
             is_restored: message.is_restored,
+            is_derived: message.is_derived,
             given_key_hash: message.given_key_hash,
             is_named: false,
             key_hash: message.key_hash,

@@ -98,6 +98,10 @@ fn outcome_from_match(
     let timer = &duplicate.timer;
     match &timer.state {
         TimerState::Unknown(_) => Some((Rank::Unknown, ImportOutcome::Undecided)),
+        // That ends soon, and a repeat gets the result.
+        TimerState::Changing if source.is_file() => {
+            Some((Rank::Changing, ImportOutcome::Undecided))
+        }
         // If two proxies transferred it to each other and both said "known", it would be lost.
         TimerState::InDoubt(_) | TimerState::Changing => {
             let cause = timer.state.explanation().unwrap_or_default();

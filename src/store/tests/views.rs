@@ -209,6 +209,7 @@ fn an_import_does_not_take_a_superseded_record_for_a_held_message() {
             key_hash: MessageKey::of(id, &hold).hash,
             is_restored: false,
             origins: vec![Origin::new(id, &hold).mark],
+            is_derived: false,
             given_key_hash: None,
         };
         let request = ImportCheck { again: true, messages: vec![line] };

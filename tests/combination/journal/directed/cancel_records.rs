@@ -50,7 +50,7 @@ fn a_cancel_survives_compactions_and_lost_disks() {
 }
 
 #[test]
-fn a_message_that_was_due_before_the_base_needs_again() {
+fn a_message_that_was_due_before_the_base_needs_again_unless_it_is_a_row() {
     let mut test = Test::timed_single();
     let cancelled = test.hold();
     let mut line: serde_json::Value = serde_json::from_str(&test.export()).unwrap();
@@ -62,6 +62,15 @@ fn a_message_that_was_due_before_the_base_needs_again() {
     test.replace_machine();
     let results = test.import(A, "", &line.to_string());
     assert!(results[0].starts_with("refused") && results[0].contains("--again"), "{results:?}");
+    // A row with these times has had no record to lose.
+    for properties in [serde_json::json!({}), serde_json::json!({"SCHEDULE_NAME": "order"})] {
+        let row = serde_json::json!({
+            "topic": line["topic"], "dueMs": line["dueMs"], "acceptedMs": line["acceptedMs"],
+            "body": "row", "properties": properties,
+        });
+        let response = test.group.api(A, "POST", "import/rows", &row.to_string()).json();
+        assert_eq!(response["lines"][0]["status"], "imported", "{response}");
+    }
     assert!(test.import(A, "?again=true", &line.to_string())[0].starts_with("held"));
 }
 
