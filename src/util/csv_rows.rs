@@ -9,7 +9,7 @@ use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 const MAX_COLUMNS: usize = 16_384;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct CsvRow {
     /// The line on which it starts, from 1.
     pub(crate) line: usize,
     pub(crate) cells: Vec<Cell>,
@@ -55,14 +55,14 @@ impl<'a> Rows<'a> {
         }
     }
 
-    fn read_row(&mut self) -> Result<Option<Row>, String> {
+    fn read_row(&mut self) -> Result<Option<CsvRow>, String> {
         let delimiter = self.delimiter;
         let is_blank = |it: char| it.is_whitespace() && it != delimiter;
         self.advance(self.rest.len() - self.rest.trim_start_matches(is_blank).len());
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let mut row = Row { line: self.line, cells: Vec::new() };
+        let mut row = CsvRow { line: self.line, cells: Vec::new() };
         while row.cells.len() < MAX_COLUMNS {
             self.rest = self.rest.trim_start_matches(|it| is_blank(it) && it != '\n');
             let (result, read, written) =
@@ -85,7 +85,7 @@ impl<'a> Rows<'a> {
 }
 
 impl Iterator for Rows<'_> {
-    type Item = Result<Row, RowError>;
+    type Item = Result<CsvRow, RowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read_row().map_err(|cause| RowError { line: self.line, cause }).transpose()
@@ -118,7 +118,7 @@ mod tests {
 
     /// The line and the cells of each row.
     fn read(text: &str) -> Result<Vec<(usize, Vec<String>)>, String> {
-        let texts = |row: Row| (row.line, row.cells.into_iter().map(|cell| cell.text).collect());
+        let texts = |row: CsvRow| (row.line, row.cells.into_iter().map(|cell| cell.text).collect());
         Rows::new(text, b',').map(|row| row.map(texts).map_err(|err| err.to_string())).collect()
     }
 

@@ -5,7 +5,7 @@
 
 use crate::api::cancel_list::CancelListQuery;
 use crate::api::problem::Problem;
-use crate::util::csv_rows::{Row, RowError, Rows};
+use crate::util::csv_rows::{CsvRow, RowError, Rows};
 use crate::util::text_file::decode_lines;
 
 const FORMAT_HINT: &str = "is the format csv, semicolon or tsv?";
@@ -99,7 +99,7 @@ fn trim(text: &str) -> &str {
 
 fn read_column(rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, Problem> {
     let mut rows = rows.map(|row| {
-        let Row { line, cells } = row.map_err(|RowError { line, cause }| {
+        let CsvRow { line, cells } = row.map_err(|RowError { line, cause }| {
             line_error(line, &format!("{cause}; {FORMAT_HINT}"))
         })?;
         Ok((line, cells.iter().map(|cell| trim(&cell.text).to_owned()).collect::<Vec<_>>()))

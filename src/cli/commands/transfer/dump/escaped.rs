@@ -3,7 +3,7 @@
 
 use std::str::Chars;
 
-use crate::util::csv_rows::{Cell, Row, RowError};
+use crate::util::csv_rows::{Cell, CsvRow, RowError};
 
 /// Stop after an error. A NULL keeps its spelling, `\N`.
 pub(super) struct EscapedRows<'a> {
@@ -91,12 +91,12 @@ impl<'a> EscapedRows<'a> {
 }
 
 impl Iterator for EscapedRows<'_> {
-    type Item = Result<Row, RowError>;
+    type Item = Result<CsvRow, RowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let line = self.line;
         let cells = (!self.rest.as_str().is_empty()).then(|| self.read_row())?;
-        Some(cells.map(|cells| Row { line, cells }).map_err(|cause| RowError { line, cause }))
+        Some(cells.map(|cells| CsvRow { line, cells }).map_err(|cause| RowError { line, cause }))
     }
 }
 

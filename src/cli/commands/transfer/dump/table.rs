@@ -7,7 +7,7 @@ use super::escaped::{EscapedRows, escapes};
 use super::flags::{Format, RowArgs};
 use super::mapping::Mapping;
 use super::record::{Node, Record, Records, Value, list};
-use crate::util::csv_rows::{Cell, Row, RowError, Rows};
+use crate::util::csv_rows::{Cell, CsvRow, RowError, Rows};
 use crate::util::text::plural;
 
 const NULLS: [&str; 2] = ["NULL", "\\N"];
@@ -41,7 +41,7 @@ impl Table {
         let names = args.columns.iter().map(|name| name.trim().to_owned()).collect();
         let mut table =
             Self { start, separator, has_escapes, has_header: false, names_line: None, names };
-        let Some(Row { line, cells }) = table.rows(text).next().transpose()? else {
+        let Some(CsvRow { line, cells }) = table.rows(text).next().transpose()? else {
             bail!("the file has only empty rows");
         };
         ensure!(
@@ -93,7 +93,7 @@ impl Table {
 
     pub(super) fn records<'a>(&'a self, text: &'a str) -> Records<'a> {
         Box::new(self.rows(text).skip(self.has_header.into()).map(|row| {
-            let Row { line, cells } = row?;
+            let CsvRow { line, cells } = row?;
             let values = if cells.len() == self.names.len() {
                 Ok(cells.into_iter().map(value_of).map(Node::new).collect())
             } else {
@@ -105,13 +105,13 @@ impl Table {
     }
 
     /// The rows that have a value, up to the first error.
-    fn rows<'a>(&self, text: &'a str) -> impl Iterator<Item = anyhow::Result<Row>> + use<'a> {
+    fn rows<'a>(&self, text: &'a str) -> impl Iterator<Item = anyhow::Result<CsvRow>> + use<'a> {
         let text = &text[self.start..];
         let (rows, other): (Box<dyn Iterator<Item = _>>, _) = match self.has_escapes {
             true => (Box::new(EscapedRows::new(text, self.separator)), "csv"),
             false => (Box::new(Rows::new(text, self.separator)), "mysql"),
         };
-        let is_empty = |row: &Row| row.cells.iter().all(|cell| cell.text.trim().is_empty());
+        let is_empty = |row: &CsvRow| row.cells.iter().all(|cell| cell.text.trim().is_empty());
         let rows = rows.filter(move |row| !row.as_ref().is_ok_and(is_empty));
         rows.scan(false, move |has_failed, row| {
             let is_over = std::mem::replace(has_failed, row.is_err());
