@@ -21,7 +21,7 @@ pub(crate) struct Endpoint {
 pub(crate) struct Exported {
     pub(crate) unique_key: String,
     pub(crate) due_ms: i64,
-    line: String,
+    pub(crate) line: String,
 }
 
 impl Endpoint {
