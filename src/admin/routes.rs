@@ -65,6 +65,7 @@ pub(super) fn table() -> Vec<Route> {
         ("messages", selection_routes().into_iter().map(Route::fenced).collect()),
         ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
+        ("transfers", handoff_routes()),
         ("transfers", expired_routes()),
         ("status", status_routes()),
         ("overrides", override_routes()),
@@ -283,6 +284,11 @@ fn transfer_routes() -> Vec<Route> {
             .query::<UndoQuery>()
             .returns_merged::<Undone>()
             .slow(),
+    ]
+}
+
+fn handoff_routes() -> Vec<Route> {
+    vec![
         Route::new(Post, path::IMPORT_CANCELS, transfer::cancels)
             .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)
