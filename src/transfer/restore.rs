@@ -36,6 +36,9 @@ use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{TimerService, text};
 use crate::util::background::run_in_background;
 
+/// A message, and the position of its line.
+type Line = (usize, ImportedMessage);
+
 pub(crate) struct Restorer {
     importer: Arc<Importer>,
     timers: Arc<TimerService>,
@@ -125,19 +128,20 @@ impl Restorer {
         self.importer.check_can_hold()?;
         let timers = Arc::clone(&self.timers);
         let (mut results, messages) = run_in_background(move || parse(&lines, &timers)).await?;
-        let mut endings = Vec::with_capacity(messages.len());
-        for page in messages.chunks(MAX_ENDINGS) {
-            let messages = page.iter().map(|(_, it)| describe(it)).collect();
-            endings.extend(self.find_endings_in_group(EndingsRequest { messages }, peers).await?);
-        }
+        let endings = self.find_endings_in_group(&messages, peers).await?;
         let now_ms = self.timers.now_ms();
         let judge = Judge { goal, again, now_ms, history_ms: millis(self.history) };
-        let (mut positions, mut imports) = (Vec::new(), Vec::new());
+        let (mut positions, mut imports, mut in_doubt) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, mut message), endings) in messages.into_iter().zip(endings) {
             match judge.decide(&message.hold, &endings) {
                 Verdict::Leave(outcome, reason) => {
                     results[at].outcome = outcome;
                     results[at].reason = reason.map(str::to_owned);
+                    continue;
+                }
+                Verdict::InDoubt(restore, cause) => {
+                    results[at].outcome = ImportOutcome::Refused(cause.to_owned());
+                    in_doubt.push((at, restore.renew(message)));
                     continue;
                 }
                 Verdict::Held => {
@@ -154,6 +158,13 @@ impl Restorer {
             positions.push(at);
             imports.push(message);
         }
+        // A late repeat must not ask the operator to take a risk for what is already done.
+        let restored = self.find_endings_in_group(&in_doubt, peers).await?;
+        for ((at, message), endings) in in_doubt.into_iter().zip(restored) {
+            if endings.is_pending {
+                results[at].outcome = ImportOutcome::Known(Some(message.id));
+            }
+        }
         if imports.is_empty() {
             return Ok(results);
         }
@@ -165,16 +176,22 @@ impl Restorer {
         Ok(results)
     }
 
+    /// One result for each message.
     async fn find_endings_in_group(
         &self,
-        request: EndingsRequest,
+        messages: &[Line],
         peers: &PeerCheck,
     ) -> Result<Vec<Endings>, TransferError> {
-        // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
-        // finds its endings.
-        let mut all = ask_peers(&request, peers).await?;
-        all.merge(self.find_endings(&request.messages).await?);
-        Ok(all.endings)
+        let mut endings = Vec::with_capacity(messages.len());
+        for page in messages.chunks(MAX_ENDINGS) {
+            let request = EndingsRequest { messages: page.iter().map(describe).collect() };
+            // Ask the peers first. If this proxy takes over a journal meanwhile, the local search
+            // still finds its endings.
+            let mut all = ask_peers(&request, peers).await?;
+            all.merge(self.find_endings(&request.messages).await?);
+            endings.extend(all.endings);
+        }
+        Ok(endings)
     }
 }
 
@@ -219,10 +236,7 @@ async fn read_backups<T: Send + 'static>(
 }
 
 /// A preliminary result for each line, and the valid messages with their positions.
-fn parse(
-    lines: &[Bytes],
-    timers: &TimerService,
-) -> (Vec<ImportResult>, Vec<(usize, ImportedMessage)>) {
+fn parse(lines: &[Bytes], timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
     let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
     let (mut results, mut messages) = (Vec::new(), Vec::new());
     for (at, line) in lines.iter().enumerate() {
@@ -239,7 +253,7 @@ fn parse(
     (results, messages)
 }
 
-fn describe(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> SavedMessage {
+fn describe((_, ImportedMessage { origins, hold, .. }): &Line) -> SavedMessage {
     SavedMessage {
         topic: text(&hold.lane.topic),
         name: hold.name().map(str::to_owned),

@@ -27,6 +27,8 @@ pub(super) enum Goal {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Restore(Restore),
+    /// It is rejected for this reason, unless an earlier request has restored it.
+    InDoubt(Restore, &'static str),
     /// It takes the ordinary import.
     ImportAsIs,
     /// It is still pending.
@@ -144,9 +146,9 @@ impl Judge {
         self.now_ms.saturating_sub(cancelled_ms) > MAX_JUDGED_AGE_MS
     }
 
-    fn unless_in_doubt(&self, doubt: Option<&str>, restore: Restore) -> Verdict {
+    fn unless_in_doubt(&self, doubt: Option<&'static str>, restore: Restore) -> Verdict {
         match doubt.filter(|_| !self.again) {
-            Some(cause) => Verdict::Leave(ImportOutcome::Refused(cause.to_owned()), None),
+            Some(cause) => Verdict::InDoubt(restore, cause),
             None => Verdict::Restore(restore),
         }
     }
@@ -206,7 +208,7 @@ mod tests {
             Verdict::Restore(restore) => format!("stamp {}", restore.stamp.time),
             Verdict::ImportAsIs => "import".into(),
             Verdict::Held => "held".into(),
-            Verdict::Leave(ImportOutcome::Refused(cause), _) => cause,
+            Verdict::InDoubt(_, cause) => cause.into(),
             Verdict::Leave(_, reason) => reason.unwrap_or("undecided").into(),
         }
     }

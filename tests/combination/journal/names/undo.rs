@@ -5,9 +5,10 @@ use serde_json::Value;
 use super::Test;
 use super::sender::{named, unnamed};
 use super::series::series;
-use crate::child_guard::now_ms;
+use crate::child_guard::{now_ms, poll_until};
 use crate::clock::Clock;
 use crate::journal::{A, B, Side, TOPIC};
+use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Setup};
 
 impl Test {
@@ -125,15 +126,21 @@ fn a_late_undo_names_its_risk_and_delivers_what_is_overdue_once() {
     test.accept(A, &reminder);
     test.accept(A, &plain);
     let id = test.cancel_in_bulk(A, &["--all"]);
+    let distant = named("distant", "", 9 * HOUR);
+    test.accept(A, &distant);
+    let done = test.cancel_in_bulk(A, &["--all"]);
+    test.expect_output(A, &["undo", &done], 0, "1 restored");
 
     clock.step(&mut timeline, HOUR);
 
+    test.expect_output(A, &["undo", &done], 0, "0 restored, 1 already held");
     let output = test.expect_exit(A, &["undo", &id], 1);
     for part in ["1 restored", "1 rejected", "over 55 minutes old", "repeat with --again"] {
         assert!(output.contains(part), "{part:?} is not in {output}");
     }
     test.expect_output(A, &["undo", &id, "--again"], 0, "1 restored");
-    test.await_nothing_pending();
+    let is_delivered = || (test.metric(A, "store_pending") == 1).then_some(());
+    poll_until(TIMEOUT, || "two deliveries".into(), is_delivered);
     test.expect_output(A, &["undo", &id, "--again"], 0, "0 restored, 0 already held, 2 skipped");
-    test.finish(&[&reminder, &plain]);
+    test.finish(&[&reminder, &plain, &distant]);
 }
