@@ -167,10 +167,12 @@ pub(crate) struct TimerService {
     pub(crate) saved: Arc<SavedMessages>,
     pub(crate) recent_changes: RecentChanges,
     pub(crate) claims: Arc<TopicClaims>,
-    /// The transfer service writes this field and the next two.
+    /// The transfer service writes this field and the next three.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
+    /// The same without the imports of files.
+    pub(crate) handoffs_until_ms: AtomicI64,
     /// This process's handoffs to other proxies. Each counts before its messages complete.
     pub(crate) settled_handoffs: AtomicU64,
     /// For the cancels on the [`fast_path`].
@@ -193,6 +195,7 @@ impl TimerService {
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
+            handoffs_until_ms: AtomicI64::new(EpochMs::MIN),
             settled_handoffs: AtomicU64::new(0),
             cancel_timeouts: Timeouts::new(),
             clock,

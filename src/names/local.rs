@@ -370,8 +370,8 @@ impl NameService {
     }
 
     fn empty_result(&self) -> NameResult {
-        let transfers_until_ms = self.timers.transfers_until_ms.load(Ordering::Acquire);
-        let is_transferring = transfers_until_ms >= self.timers.now_ms() - TRANSFER_MARGIN_MS;
+        let handoffs_until_ms = self.timers.handoffs_until_ms.load(Ordering::Acquire);
+        let is_transferring = handoffs_until_ms >= self.timers.now_ms() - TRANSFER_MARGIN_MS;
         NameResult { is_transferring, ..NameResult::default() }
     }
 }

@@ -369,7 +369,7 @@ impl Evacuator {
         mut handoff: Handoff,
         outcomes: Vec<ImportOutcome>,
     ) -> Result<(), TransferError> {
-        if let Err(err) = self.files.record_activity().await {
+        if let Err(err) = self.files.record_handoff().await {
             handoff.decided = Some(outcomes);
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! outgoing.json       the last sequence number, and the intent of an unresolved handoff
 //! from-{store}.json   the receipt of the last handoff from that store
-//! activity.json       a time after the last transfer or import
+//! activity.json       a time after the last transfer or import, and one after the last handoff
 //! ```
 //!
 //! Each file is replaced atomically. A damaged one is never treated as absent.
@@ -71,9 +71,11 @@ pub(super) struct HandoffReceipt {
     pub(super) has_cancels: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Activity {
     until_ms: EpochMs,
+    /// Missing up to release 0.6.0, where `until_ms` stands for both.
+    handoffs_until_ms: Option<EpochMs>,
 }
 
 pub(crate) struct HandoffFiles {
@@ -90,17 +92,25 @@ impl HandoffFiles {
         let activity = match file.load() {
             Err(err @ LoadError::Damaged { .. }) => {
                 tracing::error!(%err, "assuming that messages were transferred just now");
-                let just_now = Activity { until_ms: files.timers.now_ms() };
+                let just_now =
+                    Activity { until_ms: files.timers.now_ms(), handoffs_until_ms: None };
                 // Replace the damaged file, or the next start would make the same assumption.
                 drop(file.save_blocking(&just_now));
                 Some(just_now)
             }
             loaded => loaded?,
         };
-        if let Some(Activity { until_ms }) = activity {
-            files.timers.transfers_until_ms.store(until_ms, Ordering::Release);
+        if let Some(activity) = activity {
+            files.publish(activity);
         }
         Ok(files)
+    }
+
+    fn publish(&self, Activity { until_ms, handoffs_until_ms }: Activity) {
+        self.timers.transfers_until_ms.store(until_ms, Ordering::Release);
+        self.timers
+            .handoffs_until_ms
+            .store(handoffs_until_ms.unwrap_or(until_ms), Ordering::Release);
     }
 
     fn file<T>(&self, name: &str) -> StateFile<T> {
@@ -108,14 +118,28 @@ impl HandoffFiles {
     }
 
     /// Call before messages change their owner.
-    pub(super) async fn record_activity(&self) -> io::Result<()> {
+    pub(super) async fn record_handoff(&self) -> io::Result<()> {
+        self.record_activity(true).await
+    }
+
+    /// Call before the messages of a file are held. They leave no proxy, so none is in transit.
+    pub(super) async fn record_import(&self) -> io::Result<()> {
+        self.record_activity(false).await
+    }
+
+    async fn record_activity(&self, is_handoff: bool) -> io::Result<()> {
         let _permit = self.activity_writer.acquire().await;
+        let transfers_ms = self.timers.transfers_until_ms.load(Ordering::Acquire);
+        let handoffs_ms = self.timers.handoffs_until_ms.load(Ordering::Acquire);
         let now_ms = self.timers.now_ms();
-        if self.timers.transfers_until_ms.load(Ordering::Acquire) < now_ms + ACTIVITY_STEP_MS {
-            let until_ms = now_ms + 2 * ACTIVITY_STEP_MS;
-            self.write(ACTIVITY, Activity { until_ms }).await?;
-            self.timers.transfers_until_ms.store(until_ms, Ordering::Release);
+        if (if is_handoff { handoffs_ms } else { transfers_ms }) >= now_ms + ACTIVITY_STEP_MS {
+            return Ok(());
         }
+        let until_ms = transfers_ms.max(now_ms + 2 * ACTIVITY_STEP_MS);
+        let handoffs_until_ms = Some(if is_handoff { until_ms } else { handoffs_ms });
+        let activity = Activity { until_ms, handoffs_until_ms };
+        self.write(ACTIVITY, activity).await?;
+        self.publish(activity);
         Ok(())
     }
 

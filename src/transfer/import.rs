@@ -452,7 +452,10 @@ impl Importer {
         in_flight: Option<InFlightGuard>,
         results: &mut [ImportResult],
     ) -> Result<PendingNames, TransferError> {
-        self.files.record_activity().await?;
+        match source {
+            ImportSource::File { .. } => self.files.record_import().await?,
+            ImportSource::Handoff { .. } => self.files.record_handoff().await?,
+        }
         let (mut submitted, mut names) = (Vec::new(), PendingNames::default());
         let is_from_peer = source.is_peer(&self.peers);
         for ((position, message), known) in lines.into_iter().zip(known) {

@@ -148,7 +148,7 @@ impl Evacuator {
         SendReport { moved, kept, .. }: &SendReport,
     ) -> Result<(), TransferError> {
         self.reserved_until = None;
-        if let Err(err) = self.files.record_activity().await {
+        if let Err(err) = self.files.record_handoff().await {
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }
         let confirmed = handoff.messages.extract_if(.., |it| moved.contains(&it.held().id));

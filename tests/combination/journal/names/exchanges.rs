@@ -73,6 +73,10 @@ impl Pair {
         Cost { exchanges: after.exchanges - before.exchanges, syncs: after.syncs - before.syncs }
     }
 
+    pub(super) fn count_exchanges(&mut self, requests: impl FnOnce(&mut Test)) -> i64 {
+        self.cost_of(requests).exchanges
+    }
+
     #[track_caller]
     fn accept(&mut self, at: Side, message: &Record) -> Cost {
         self.cost_of(|test| drop(test.accept(at, message)))

@@ -112,6 +112,21 @@ fn import_after_changes_at_the_peer(is_taken_over: bool) {
 }
 
 #[test]
+fn an_import_adds_no_exchange_to_its_rows_or_to_live_orders() {
+    let mut pair = Pair::start();
+    let rows = ["one", "two"].map(|name| named(name, "", HOUR));
+    for row in rows.chunks(1) {
+        let text = dump(row, now_ms());
+        assert_eq!(pair.count_exchanges(|test| drop(test.import_dump(A, &text, &[], 0))), 1);
+    }
+    let order = |test: &mut Test| {
+        test.accept(B, &named("live", "replace", HOUR));
+        test.accept(B, &named("live", "cancel", 0));
+    };
+    assert_eq!(pair.count_exchanges(order), 2);
+}
+
+#[test]
 fn a_row_replaces_an_earlier_message_and_yields_to_whatever_followed_the_dump() {
     import_after_changes_at_the_peer(false);
 }
