@@ -97,16 +97,16 @@ impl RowRules {
         })
     }
 
-    /// Floors show what has become of a name. Only the history shows that a row without one was
-    /// delivered.
+    /// Floors show what has become of a name. Once a row without one is due, only the history shows
+    /// how an earlier import has ended, which can be at any time since the dump.
     fn check_age(&self, row: &Row, now_ms: EpochMs) -> anyhow::Result<()> {
         if row.name().is_some() {
             ensure!(now_ms - row.accepted_ms <= MAX_JUDGED_AGE_MS, DUMP_TOO_OLD);
         } else {
             ensure!(
-                now_ms - row.due_ms.max(row.accepted_ms) <= self.history_ms,
-                "it was due before the start of the history (--history), so an earlier delivery \
-                 would not be known; repeat with --again to import it anyway"
+                row.due_ms > now_ms || now_ms - row.accepted_ms <= self.history_ms,
+                "it is overdue, and its dump is older than the history (--history), so an earlier \
+                 delivery or cancel would not be known; repeat with --again to import it anyway"
             );
         }
         Ok(())
@@ -194,11 +194,11 @@ mod tests {
             Err(DUMP_TOO_OLD.to_owned())
         );
         assert_eq!(check(HOUR, -MAX_JUDGED_AGE_MS - 1, named(), true), Ok(HOUR));
-        assert_eq!(check(-3 * HOUR, -4 * HOUR, json!({}), false), Ok(-3 * HOUR));
-        assert!(
-            check(-3 * HOUR - 1, -4 * HOUR, json!({}), false).unwrap_err().contains("--history")
-        );
-        assert_eq!(check(-3 * HOUR - 1, -4 * HOUR, json!({}), true), Ok(-3 * HOUR - 1));
+        assert_eq!(check(HOUR, -4 * HOUR, json!({}), false), Ok(HOUR));
+        assert_eq!(check(-HOUR, -3 * HOUR, json!({}), false), Ok(-HOUR));
+        // It may have been imported and cancelled just after its dump.
+        assert!(check(-HOUR, -3 * HOUR - 1, json!({}), false).unwrap_err().contains("--history"));
+        assert_eq!(check(-HOUR, -3 * HOUR - 1, json!({}), true), Ok(-HOUR));
     }
 
     #[test]
