@@ -145,6 +145,8 @@ pub(crate) struct SavedMessage {
     pub(crate) name: Option<String>,
     /// The marks of the proxies that have held it, oldest first.
     pub(crate) origins: Vec<String>,
+    /// With the id of an origin, the key of its cancel record.
+    pub(crate) key_hash: u64,
     pub(crate) accepted_ms: i64,
     /// 0 if it has no name.
     pub(crate) stamp_time: u64,
@@ -163,6 +165,10 @@ pub(crate) struct Endings {
     pub(crate) is_pending: bool,
     /// Whether a request is changing it, or its state is unknown.
     pub(crate) is_changing: bool,
+    /// Whether it has a cancel record. One from a journal may not say that it was a replace.
+    pub(crate) has_cancel_record: bool,
+    /// Whether its cancel record or its history entry says that it was replaced.
+    pub(crate) is_replaced: bool,
     /// Whether one of them was delivered, has expired or was cancelled by an application.
     pub(crate) is_final: bool,
     /// Whether damage may hide such an ending.
@@ -188,6 +194,8 @@ impl Merge for Endings {
     fn merge(&mut self, other: Self) {
         self.is_pending |= other.is_pending;
         self.is_changing |= other.is_changing;
+        self.has_cancel_record |= other.has_cancel_record;
+        self.is_replaced |= other.is_replaced;
         self.is_final |= other.is_final;
         self.has_gap |= other.has_gap;
         self.operator_cancels.extend(other.operator_cancels);

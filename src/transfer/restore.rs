@@ -32,6 +32,7 @@ use crate::api::{Merge, path};
 use crate::clock::millis;
 use crate::coordinator::Coordinator;
 use crate::journal::Journal;
+use crate::store::{MessageKey, TimerId};
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{TimerService, text};
 use crate::util::background::run_in_background;
@@ -258,6 +259,7 @@ fn describe((_, ImportedMessage { origins, hold, .. }): &Line) -> SavedMessage {
         topic: text(&hold.lane.topic),
         name: hold.name().map(str::to_owned),
         origins: origins.iter().map(|origin| origin.mark.clone()).collect(),
+        key_hash: MessageKey::of(TimerId(0), hold).hash,
         accepted_ms: hold.accepted_ms,
         stamp_time: hold.stamp().time,
     }

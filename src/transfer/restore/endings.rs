@@ -1,7 +1,7 @@
 //! Finds how messages have ended at this proxy. Floors say what has ended, and the history says who
 //! has ended it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use crate::api::undo::{Endings, OperatorCancel, SavedMessage};
 use crate::domain::actor::{Actor, Means};
@@ -33,27 +33,41 @@ pub(super) async fn find(
     if store.rejection().is_none() {
         store.sync().await?;
     }
-    let floors = store.find_cancels(messages.iter().filter_map(floor_key).collect()).await?;
+    let mut keys: HashSet<_> = messages.iter().filter_map(floor_key).collect();
+    for (message, origins) in messages.iter().zip(&origins) {
+        keys.extend(cancel_keys(message, origins));
+    }
+    let records = store.find_cancels(keys).await?;
     let (entries, gap) = entries_by_name(timers, messages).await?;
-    let has_lost_floors = floors.has_lost_floors(timers.now_ms());
+    let has_lost_floors = records.has_lost_floors(timers.now_ms());
 
     let mut all = Vec::with_capacity(messages.len());
-    for (message, duplicates) in messages.iter().zip(&duplicates) {
+    for ((message, origins), duplicates) in messages.iter().zip(&origins).zip(&duplicates) {
         let own = Vec::from_iter(duplicates.matches.iter().map(|it| &it.timer));
         let of_name = name_hash(message).and_then(|hash| entries.get(&hash)).into_iter().flatten();
-        let entries = own.iter().filter_map(|it| it.history.as_deref()).chain(of_name);
-        let floors = floor_key(message).map_or(&[][..], |key| floors.of(key));
+        let own_entries = Vec::from_iter(own.iter().filter_map(|it| it.history.as_deref()));
+        let entries = own_entries.iter().copied().chain(of_name);
+        let keys = cancel_keys(message, origins);
+        let cancels = Vec::from_iter(keys.into_iter().flat_map(|key| records.of(key)));
+        let floors = floor_key(message).map_or(&[][..], |key| records.of(key));
         let hides_name = has_lost_floors || gap.iter().any(|it| it.until_ms >= message.accepted_ms);
         all.push(Endings {
             is_pending: own.iter().any(|it| it.state == TimerState::Held),
             is_changing: own
                 .iter()
                 .any(|it| it.state.may_be_held() && it.state != TimerState::Held),
+            has_cancel_record: cancels.iter().any(|it| it.as_cancel().is_some()),
+            is_replaced: cancels.iter().any(|it| it.ended_as == Some(EndedAs::Replaced))
+                || own_entries.iter().any(|it| it.ended_as() == Some(EndedAs::Replaced)),
             has_gap: duplicates.gap.is_some() || (message.name.is_some() && hides_name),
             ..summarize(message, entries, floors)
         });
     }
     Ok(all)
+}
+
+fn cancel_keys(message: &SavedMessage, origins: &[Origin]) -> Vec<MessageKey> {
+    origins.iter().map(|origin| MessageKey { id: origin.id, hash: message.key_hash }).collect()
 }
 
 fn floor_key(message: &SavedMessage) -> Option<MessageKey> {

@@ -84,7 +84,9 @@ impl Judge {
             Goal::Undo => self.undo(hold, endings, &own, &later),
             Goal::RestoreReplaced => {
                 let is_untouched = !endings.is_pending && !endings.is_changing && own.is_empty();
-                let is_final = endings.is_final || unexplained.next().is_some();
+                // Its cancel record outlasts its history entry, and a later floor can replace its own.
+                let is_cancelled = endings.has_cancel_record && !endings.is_replaced;
+                let is_final = endings.is_final || is_cancelled || unexplained.next().is_some();
                 if !is_untouched || is_final || later.iter().any(|it| it.may_arrive) {
                     return Verdict::ImportAsIs;
                 }
@@ -221,9 +223,20 @@ mod tests {
             endings
         };
         let (own, successor) = (|| cancelled(&[(0, 9)]), || cancelled(&[(7, 9)]));
+        let recorded =
+            |is_replaced| Endings { has_cancel_record: true, is_replaced, ..successor() };
         for (endings, undo, undo_again, replaced, replaced_again) in [
             (own(), "stamp 101", "stamp 101", "import", "import"),
             (successor(), SENT_AGAIN, SENT_AGAIN, "stamp 108", "stamp 108"),
+            (recorded(true), SENT_AGAIN, SENT_AGAIN, "stamp 108", "stamp 108"),
+            (recorded(false), SENT_AGAIN, SENT_AGAIN, "import", "import"),
+            (
+                Endings { has_cancel_record: true, ..own() },
+                "stamp 101",
+                "stamp 101",
+                "import",
+                "import",
+            ),
             (cancelled(&[(0, HOUR)]), TOO_LATE, "stamp 101", "import", "import"),
             (cancelled(&[(7, HOUR), (8, 9)]), SENT_AGAIN, SENT_AGAIN, TOO_LATE, "stamp 109"),
             (cancelled(&[(0, 9), (7, 5)]), SENT_AGAIN, SENT_AGAIN, "import", "import"),
