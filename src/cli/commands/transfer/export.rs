@@ -164,9 +164,11 @@ async fn next_page(
     }
 }
 
-/// Whether the same page may succeed later: after a signal, no response, or status 503.
+/// Whether the same page may succeed later: after a signal, no response, a wrong token or status 503.
 fn is_temporary(err: &anyhow::Error) -> bool {
-    err.downcast_ref::<Problem>().is_none_or(|it| it.status() == StatusCode::SERVICE_UNAVAILABLE)
+    let statuses =
+        [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE];
+    err.downcast_ref::<Problem>().is_none_or(|it| statuses.contains(&it.status()))
 }
 
 async fn note_series_pauses(proxy: &AdminOptions) {
