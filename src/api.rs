@@ -40,8 +40,11 @@ pub(crate) mod path {
     pub(crate) const STATS: &str = "/api/v1/stats";
     pub(crate) const TIMERS: &str = "/api/v1/timers";
     pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
+    pub(crate) const RESCHEDULE_TIMERS: &str = "/api/v1/timers/reschedule";
+    pub(crate) const RESCHEDULE_TIMER: &str = "/api/v1/timers/{id}/reschedule";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
     pub(crate) const SELECTION: &str = "/api/v1/selection";
+    pub(crate) const RESCHEDULE_SELECTION: &str = "/api/v1/selection/reschedule";
     pub(crate) const RECALL: &str = "/api/v1/recall";
     pub(crate) const CANCEL_STEPS: &str = "/api/v1/cancels";
     pub(crate) const COPIES: &str = "/api/v1/copies";
@@ -109,6 +112,8 @@ pub(crate) mod header {
     pub(crate) const ACTOR: &str = "x-timer-proxy-actor";
     /// The same in each attempt of a forwarded preview.
     pub(crate) const REQUEST: &str = "x-timer-proxy-request";
+    /// A forwarded pause must not shorten the one in force. Without it, it replaces that one.
+    pub(crate) const KEEP_LONGER: &str = "x-timer-proxy-keep-longer";
     /// The id of the responding process, or of the one that has forwarded a request.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
     /// The release of the responding proxy. Release 0.6.0 has it only in [`super::path::STATS`].
@@ -137,6 +142,8 @@ pub(crate) mod header {
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
     /// Set on the first export page that omits messages, and on all later pages.
     pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
+    /// On the empty last page of an export whose topic may be mistyped.
+    pub(crate) const WARNING: &str = "x-timer-proxy-warning";
     /// Set on the empty pages of a group's export that waits to begin.
     pub(crate) const WAITING: &str = "x-timer-proxy-waiting";
     /// On a page of a proxy's own export. It changes when messages leave for another proxy.

@@ -5,6 +5,7 @@
 
 mod locations;
 mod losses;
+mod pauses;
 mod proxies;
 mod redirects;
 mod replication;
@@ -19,6 +20,7 @@ use utoipa::ToSchema;
 
 pub(crate) use self::locations::QueueMove;
 use self::losses::QueueLoss;
+pub(crate) use self::pauses::{NewPause, PauseKind};
 pub(crate) use self::proxies::Membership;
 use self::proxies::ProxyEntry;
 pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};

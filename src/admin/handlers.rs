@@ -17,6 +17,7 @@ pub(super) mod journal;
 pub(super) mod messages;
 pub(super) mod names;
 pub(super) mod overrides;
+pub(super) mod pauses;
 pub(super) mod peers;
 pub(super) mod range_cancel;
 mod retry_fallback;

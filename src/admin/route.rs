@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::handler::Handler;
-use axum::middleware::{Next, from_fn_with_state};
+use axum::http::Method;
+use axum::middleware::{Next, from_fn_with_state, map_request};
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
@@ -28,13 +29,19 @@ use crate::util::slowdown::RequestTimeout;
 const JSON: &str = "application/json";
 /// For requests that may scan the store or change thousands of messages.
 const LONG_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(35);
+/// What the path of a POST form adds to that of its PATCH route.
+const POST_FORM_SUFFIX: &str = "/reschedule";
 
+#[derive(Clone)]
 pub(super) struct Route {
     pub(super) path: &'static str,
     /// The method and the summary.
     pub(super) description: String,
     method: HttpMethod,
     handler: MethodRouter<Arc<AdminServices>>,
+    /// The same handler for POST, if the method is PATCH.
+    post_handler: Option<MethodRouter<Arc<AdminServices>>>,
+    post_path: Option<&'static str>,
     pub(super) policy: RoutePolicy,
     /// `None` if the route concerns no messages. Every peer must then respond, whoever owns what.
     pub(super) extent: Option<RouteExtent>,
@@ -72,11 +79,14 @@ impl Route {
                 .schema(Some(String::schema()));
             parameters.push(id.build());
         }
+        let post_handler = (name == "PATCH").then(|| on(MethodFilter::POST, handler.clone()));
         let mut route = Self {
             path,
             description: format!("{name}: "),
             method,
             handler: on(filter, handler),
+            post_handler,
+            post_path: None,
             policy: RoutePolicy::DEFAULT,
             extent: None,
             is_public: false,
@@ -94,6 +104,26 @@ impl Route {
         self.operation.summary = Some(summary.to_owned());
         self.description.push_str(summary);
         self
+    }
+
+    /// Also offers this PATCH route as a POST to `path`. Java's `HttpURLConnection` has no PATCH.
+    pub(super) fn also_by_post(self, path: &'static str) -> Self {
+        assert!(self.post_handler.is_some());
+        assert_eq!(path.strip_suffix(POST_FORM_SUFFIX), Some(self.path));
+        Self { post_path: Some(path), ..self }
+    }
+
+    /// The route, and then its POST form, which differs only in its method, path and name.
+    pub(super) fn into_forms(self) -> Vec<Self> {
+        let Some((path, handler)) = self.post_path.zip(self.post_handler.clone()) else {
+            return vec![self];
+        };
+        let id = format!("{}ByPost", self.operation.operation_id.as_deref().unwrap_or_default());
+        let summary = self.operation.summary.as_deref().unwrap_or_default();
+        let description = "POST: ".to_owned();
+        let form = Self { path, description, method: HttpMethod::Post, handler, ..self.clone() };
+        let form = form.named(&id, summary);
+        vec![self, form]
     }
 
     /// Generated clients have a class for each tag.
@@ -249,8 +279,24 @@ impl Route {
         }
         let Self { policy, extent, .. } = self;
         let state = Arc::new(RouteState { services: Arc::clone(services), policy, extent });
-        self.handler.route_layer(from_fn_with_state(state, run_route))
+        let handler = self.handler.route_layer(from_fn_with_state(state, run_route));
+        if self.post_path == Some(self.path) {
+            return handler.route_layer(map_request(as_patch));
+        }
+        handler
     }
+}
+
+/// Turns a POST form into its PATCH, so that the audit log and the peers know only one form.
+async fn as_patch(mut request: Request) -> Result<Request, Problem> {
+    let uri = request.uri();
+    let mut target = uri.path().strip_suffix(POST_FORM_SUFFIX).unwrap_or(uri.path()).to_owned();
+    if let Some(query) = uri.query() {
+        target = format!("{target}?{query}");
+    }
+    *request.uri_mut() = target.parse().map_err(Problem::internal)?;
+    *request.method_mut() = Method::PATCH;
+    Ok(request)
 }
 
 struct RouteState {

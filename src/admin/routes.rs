@@ -14,8 +14,8 @@ use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, group_export,
-    journal, messages, names, overrides, peers, range_cancel, rows, selection, selection_confirm,
-    series, status, transactions, transfer, undo,
+    journal, messages, names, overrides, pauses, peers, range_cancel, rows, selection,
+    selection_confirm, series, status, transactions, transfer, undo,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -34,7 +34,7 @@ use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::names::{NameResults, NameSteps};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
-    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    RedirectSet, Redriven, ResumeQuery, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
@@ -74,6 +74,7 @@ pub(super) fn table() -> Vec<Route> {
     groups
         .into_iter()
         .flat_map(|(tag, routes)| routes.into_iter().map(|it| it.tagged(tag)))
+        .flat_map(Route::into_forms)
         .collect()
 }
 
@@ -102,6 +103,7 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Patch, path::TIMERS, changes::reschedule)
             .named("rescheduleMessages", "reschedule by key or name")
+            .also_by_post(path::RESCHEDULE_TIMERS)
             .extent(Extent::Names)
             .for_applications()
             .query::<ChangeByKeyQuery>()
@@ -121,6 +123,7 @@ fn message_routes() -> Vec<Route> {
             .returns_merged::<Changed>(),
         Route::new(Patch, path::TIMER, changes::reschedule_one)
             .named("rescheduleMessage", "reschedule a message")
+            .also_by_post(path::RESCHEDULE_TIMER)
             .extent(Extent::Names)
             .for_applications()
             .body::<Reschedule>()
@@ -177,6 +180,7 @@ fn selection_routes() -> Vec<Route> {
                 "rescheduleSelection",
                 "move a previewed selection by a duration, one step at a time",
             )
+            .also_by_post(path::RESCHEDULE_SELECTION)
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<RescheduleSelectionQuery>()
@@ -404,16 +408,16 @@ fn status_routes() -> Vec<Route> {
 
 fn override_routes() -> Vec<Route> {
     vec![
-        Route::new(Put, path::PAUSES, overrides::pause)
+        Route::new(Put, path::PAUSES, pauses::pause)
             .named("pauseTopic", "pause a topic")
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<PauseRequest>()
             .returns_merged::<PauseSet>(),
-        Route::new(Delete, path::PAUSES, overrides::resume)
+        Route::new(Delete, path::PAUSES, pauses::resume)
             .named("resumeTopic", "resume a topic")
             .extent(Extent::Overview)
-            .query::<TopicQuery>()
+            .query::<ResumeQuery>()
             .returns_merged::<Resumed>(),
         Route::new(Put, path::SERIES_PAUSES, series::pause)
             .named("pauseSeries", "pause a series, or skip its next occurrence")
@@ -566,9 +570,20 @@ mod tests {
             };
             table().into_iter().filter(has_deadline).map(|it| it.path).collect::<Vec<_>>()
         };
-        let by_id = [path::TIMER; 3];
-        assert_eq!(with_deadline("topic=T&key=k"), [[path::TIMERS; 3], by_id].concat());
+        let by_key = [path::TIMERS, path::TIMERS, path::TIMERS, path::RESCHEDULE_TIMERS];
+        let by_id = [path::TIMER, path::TIMER, path::TIMER, path::RESCHEDULE_TIMER];
+        assert_eq!(with_deadline("topic=T&key=k"), [by_key, by_id].concat());
         // A reschedule always has a key or name.
-        assert_eq!(with_deadline("topic=T&to=1h"), [&[path::TIMERS], &by_id[..]].concat());
+        assert_eq!(with_deadline("topic=T&to=1h"), [&by_key[2..], &by_id[..]].concat());
+    }
+
+    #[test]
+    fn every_patch_of_a_user_has_a_form_with_post() {
+        let all = table();
+        for route in all.iter().filter(|it| !it.description.contains("between proxies")) {
+            let Some(summary) = route.description.strip_prefix("PATCH: ") else { continue };
+            let has_form = all.iter().any(|it| it.description == format!("POST: {summary}"));
+            assert!(has_form, "{}", route.path);
+        }
     }
 }

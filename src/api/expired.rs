@@ -37,6 +37,9 @@ pub(crate) struct ExpiredTopics {
     pub(crate) topics: Vec<ExpiredTopic>,
     /// Lines and files in `expired/` whose topic cannot be read.
     pub(crate) unreadable: u64,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

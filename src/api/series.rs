@@ -38,6 +38,9 @@ pub(crate) struct SeriesPauseRequest {
     pub(crate) due_ms: Option<i64>,
     #[schema(max_length = 255)]
     pub(crate) reason: String,
+    /// Replace a pause or skip that ends later. By default, the series is paused until that end.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) shorten: bool,
 }
 
 /// The value of `for` that skips one occurrence.
@@ -57,8 +60,11 @@ pub(crate) struct SeriesPause {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SeriesPauseSet {
-    /// Null after a resume.
+    /// What is now in force. Null after a resume.
     pub(crate) paused: Option<SeriesPause>,
+    /// That pause ends later than requested, because the request lacks `shorten`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) kept: bool,
     /// The pause or skip that this request has removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) removed: Option<SeriesPause>,
@@ -74,7 +80,12 @@ pub(crate) struct SeriesPauseSet {
 }
 
 impl Merge for SeriesPauseSet {
-    fn merge(&mut self, _other: Self) {}
+    fn merge(&mut self, other: Self) {
+        let end = |it: &SeriesPause| (it.until.is_none(), it.until.clone());
+        if other.paused.as_ref().map(end) > self.paused.as_ref().map(end) {
+            self.paused = other.paused;
+        }
+    }
 }
 
 /// Lists ten names, and counts the rest.

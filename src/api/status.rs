@@ -317,6 +317,9 @@ pub(crate) struct Forecast {
     /// The `from` of a forecast that starts with the first of those messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) later_from_ms: Option<i64>,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl Forecast {

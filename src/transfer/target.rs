@@ -182,10 +182,9 @@ impl TargetClient {
         for (name, pause) in &own.paused {
             let until = stamp(pause.until_ms);
             if topic(name).and_then(|it| it.paused.as_ref()).is_none_or(|it| it.until < until) {
-                requests.push(
-                    put(path::PAUSES, name)
-                        .json(&PauseRequest { until: Some(until), reason: pause.reason.clone() }),
-                );
+                let reason = pause.reason.clone();
+                let body = PauseRequest { until: Some(until), reason, shorten: false };
+                requests.push(put(path::PAUSES, name).json(&body));
             }
         }
         for (name, &per_second) in &own.rates {

@@ -1,6 +1,7 @@
 //! The web console in a real browser, in front of two peers with journals and two model brokers.
 
 mod access;
+mod actions;
 mod audit_log;
 mod conditions;
 mod consumption;

@@ -14,6 +14,10 @@ test_clients() {
     { head -n -1 "$WORK/send" && sed '1a producer.send(message);' "$WORK/name"; } | run_client Plain.java "$jars"
     shell "$NAME find --name payment-timeout:4711"
     expect '^state +cancelled'
+    shell "$NAME send --topic Orders --name payment-timeout:4712 --delay 2h"
+    take reference/http-api.md 'HttpURLConnection' | run_client Plain.java "$jars"
+    expect '"outcome":"moved"'
+    expect_delayed_message
     take guide/send.md 'putUserProperty' | around_message | run_client Plain.java "$jars"
     expect_delayed_message
 

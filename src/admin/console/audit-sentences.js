@@ -40,7 +40,8 @@ const ACTIONS = {
   "POST cancels": "run another proxy's round of cancels",
   "POST copies": "change the copies from retried sends",
   "PUT pauses": ({ until }) => (until ? "pause topic {topic} until {until}" : "pause topic {topic}"),
-  "DELETE pauses": "resume topic {topic}",
+  "DELETE pauses": ({ perSecond }) =>
+    perSecond ? "resume topic {topic} at {perSecond} per second" : "resume topic {topic}",
   "PUT series/pauses": ({ until }) =>
     until === "next"
       ? "skip an occurrence of series {messageName} in topic {topic}"
@@ -99,7 +100,8 @@ function bodyFields(body) {
 function bodyValues(route, body) {
   const fields = bodyFields(body);
   if (route.startsWith("PATCH ")) return { due: fields.due };
-  if (["PUT pauses", "PUT series/pauses"].includes(route)) return { until: fields.for, reason: fields.reason };
+  if (["PUT pauses", "PUT series/pauses"].includes(route))
+    return { until: fields.for, reason: fields.reason, shorten: fields.shorten };
   if (route === "PUT rates") return { perSecond: fields.perSecond };
   if (route === "PUT quotas") return { maxPending: fields.maxPending };
   if (route === "POST recall") return { topic: fields.topic, key: fields.key };
@@ -175,6 +177,7 @@ export function auditSentence(entry) {
     ...(range.dueFrom ? fill(", due from {dueFrom}") : []),
     ...(range.dueBefore ? fill(", due before {dueBefore}") : []),
     ...(isSelection ? selectionClauses(values).flatMap(fill) : []),
+    ...(values.shorten === "true" ? fill(", replacing any longer pause") : []),
     ...(values.reason ? fill(", with the reason “{reason}”") : []),
   );
   const parts = translateParts("{who} asked to {action}.", (name) =>

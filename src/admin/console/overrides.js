@@ -14,6 +14,13 @@ import { parseTime } from "./time-input.js";
 const MAX_RATE = 1_000_000;
 const MAX_QUOTA = 2 ** 32 - 1;
 
+/** The pause that a request has left in force, if it ends later than requested. @param {OverrideSet} result */
+function keptPause({ kept, paused, pausedUntil = "", by = "", reason = "" }) {
+  if (!kept) return null;
+  const pause = paused ? describePause(paused) : describeTopicPause({ until: pausedUntil, by, reason });
+  return notice("warning", t("An earlier request ends later than yours, so that end stays: {pause}", { pause }));
+}
+
 /** Returns what the operator must know about the result. @param {string} method @param {string} path @param {unknown} [body] */
 export async function apply(method, path, body) {
   try {
@@ -22,6 +29,7 @@ export async function apply(method, path, body) {
     const { redriven, warning } = result;
     return present([
       redriven !== undefined && notice("good", t("Retrying {messages}.", { messages: messageCount(redriven) })),
+      keptPause(result),
       proxies && notice("warning", t("Applied, but not confirmed by {proxies}.", { proxies })),
       warning && notice("warning", warning),
     ]).map((it) => html("div", {}, it));
@@ -36,33 +44,103 @@ const confirmButton = (label, action, title, text, method, path) =>
     openDialog({ title, content: [dim(text)], submitLabel: label, submit: () => apply(method, path) }),
   );
 
-/** @param {string} topic @param {{title: string, note: string, fields: Node[], submitLabel: string, path: string, body: () => unknown}} form */
-function openTopicDialog(topic, { title, note, fields, submitLabel, path, body }) {
-  const name = input("topic", topic, { required: true, readonly: topic !== "", pattern: ".*\\S.*" });
-  const submit = () => apply("PUT", path + queryString({ topic: name.value.trim() }), body());
-  return openDialog({ title, content: [dim(note), field(t("Topic"), name), ...fields], submitLabel, submit });
+/** @param {{until: string, by: string, reason: string}} pause */
+function describeTopicPause({ until, by, reason }) {
+  const text = t("until {time}, by {who}", { time: formatTime(until), who: formatPrincipal(by) });
+  return reason ? `${text}: ${reason}` : text;
+}
+
+/** Each returns one line about a topic, which is undefined if it has neither messages nor overrides. @satisfies {Record<string, (topic?: Topic) => string>} */
+const FACTS = {
+  pause: (it) =>
+    it?.paused ? t("Current pause: {pause}", { pause: describeTopicPause(it.paused) }) : t("It is not paused."),
+  backlog: (it) => t("Overdue: {messages}", { messages: messageCount(it?.overdue ?? 0) }),
+  limit: (it) =>
+    it?.limit ? t("Current limit: {limit} per second and proxy", { limit: it.limit }) : t("It has no rate limit."),
+  quota(it) {
+    const limit = it?.maxPending ?? it?.quota?.limit;
+    if (!it || !limit) return t("No quota is set for it besides --max-pending.");
+    return t("Current quota: {limit} per proxy. Pending: {messages}", { limit, messages: messageCount(it.pending) });
+  },
+};
+
+/**
+ * What the dialog is about to replace. It is read when the dialog opens, and the form does not wait for it.
+ * @param {HTMLInputElement} name @param {((topic?: Topic) => string)[]} facts
+ */
+function currentState(name, facts) {
+  const element = html("div", { id: "topic-state", role: "status" });
+  const loaded = get("topics").catch(errorText);
+  const draw = async () => {
+    const result = await loaded;
+    if (typeof result === "string") return element.replaceChildren(notice("warning", result));
+    const topic = result.topics.find((it) => it.topic === name.value.trim());
+    const proxies = missingProxies(result);
+    const lines = name.value.trim() ? facts.map((fact) => html("p", {}, fact(topic))) : [];
+    const missing = proxies && dim(t("Without the messages that are known only to {proxies}.", { proxies }));
+    element.replaceChildren(...present([...lines, missing]));
+  };
+  name.addEventListener("input", draw);
+  draw();
+  return element;
+}
+
+/**
+ * @typedef {object} TopicForm
+ * @property {string} title
+ * @property {string} note
+ * @property {((topic?: Topic) => string)[]} facts
+ * @property {Node[]} fields
+ * @property {string} submitLabel
+ * @property {(topic: string) => Promise<Node[]>} submit
+ */
+
+/** A given topic is in the title, so that the first field is the one to type in. @param {string} topic @param {TopicForm} form */
+function openTopicDialog(topic, { title, note, facts, fields, submitLabel, submit }) {
+  const name = input("topic", topic, { required: true, pattern: ".*\\S.*" });
+  return openDialog({
+    title: topic ? `${title}: ${topic}` : title,
+    content: [dim(note), !topic && field(t("Topic"), name), ...fields, currentState(name, facts)],
+    submitLabel,
+    submit: () => submit(name.value.trim()),
+  });
 }
 
 /** @param {string} topic Empty lets the operator name one. */
 export function pauseButton(topic) {
   return changeButton(topic ? t("Pause") : t("Pause a topic"), "pause", () => {
     const [until, reason] = [input("until", "1h", { required: true }), input("reason", "")];
+    const shorten = input("shorten", "true", { type: "checkbox" });
+    const body = () => ({ for: parseTime(until.value).forApi, reason: reason.value, shorten: shorten.checked });
     return openTopicDialog(topic, {
       title: t("Pause delivery"),
       note: t("New messages are still accepted. Delivery resumes by itself at the end of the pause."),
-      fields: [field(t("Duration or end time"), until), field(t("Reason"), reason)],
+      facts: [FACTS.pause],
+      fields: [
+        field(t("Duration or end time"), until),
+        field(t("Reason"), reason),
+        html("label", { class: "check" }, shorten, t("Replace a pause that ends later")),
+      ],
       submitLabel: t("Pause"),
-      path: "pauses",
-      body: () => ({ for: parseTime(until.value).forApi, reason: reason.value }),
+      submit: (topic) => apply("PUT", `pauses${queryString({ topic })}`, body()),
     });
   });
 }
 
 /** @param {string} topic */
 export function resumeButton(topic) {
-  const [label, text] = [t("Resume"), t("Its overdue messages are delivered now.")];
-  const title = t("Resume {topic}?", { topic });
-  return confirmButton(label, "resume", title, text, "DELETE", `pauses${queryString({ topic })}`);
+  return changeButton(t("Resume"), "resume", () => {
+    const rate = input("rate", "", { type: "number", min: 1, max: MAX_RATE });
+    const perSecond = () => rate.value && String(rate.valueAsNumber);
+    return openTopicDialog(topic, {
+      title: t("Resume delivery"),
+      note: t("Without a limit, the overdue messages are delivered at full speed. A limit stays until you remove it."),
+      facts: [FACTS.backlog, FACTS.limit, FACTS.pause],
+      fields: [field(t("New limit in messages per second (optional)"), rate)],
+      submitLabel: t("Resume"),
+      submit: () => apply("DELETE", `pauses${queryString({ topic, perSecond: perSecond() })}`),
+    });
+  });
 }
 
 /** @param {string} topic Empty lets the operator name one. @param {number | null} limit */
@@ -72,19 +150,26 @@ export function limitButton(topic, limit) {
     return openTopicDialog(topic, {
       title: t("Limit the delivery rate"),
       note: t("The limit applies to each proxy until you remove it. Messages beyond it are late."),
+      facts: [FACTS.limit, FACTS.backlog],
       fields: [field(t("Messages per second"), rate)],
       submitLabel: t("Limit"),
-      path: "rates",
-      body: () => ({ perSecond: rate.valueAsNumber }),
+      submit: (topic) => apply("PUT", `rates${queryString({ topic })}`, { perSecond: rate.valueAsNumber }),
     });
   });
 }
 
 /** @param {string} topic */
 export function removeLimitButton(topic) {
-  const [label, text] = [t("Remove limit"), t("Its overdue messages are delivered at full speed.")];
-  const title = t("Remove the rate limit of {topic}?", { topic });
-  return confirmButton(label, "remove-limit", title, text, "DELETE", `rates${queryString({ topic })}`);
+  return changeButton(t("Remove limit"), "remove-limit", () =>
+    openTopicDialog(topic, {
+      title: t("Remove limit"),
+      note: t("Its overdue messages are delivered at full speed."),
+      facts: [FACTS.backlog, FACTS.limit],
+      fields: [],
+      submitLabel: t("Remove limit"),
+      submit: () => apply("DELETE", `rates${queryString({ topic })}`),
+    }),
+  );
 }
 
 /** @param {string} topic Empty lets the operator name one. @param {number} [current] */
@@ -94,10 +179,10 @@ export function quotaButton(topic, current, label = t("Change quota")) {
     return openTopicDialog(topic, {
       title: t("Change quota"),
       note: t("The quota applies to each proxy until you reset it. Delayed sends beyond it are rejected."),
+      facts: [FACTS.quota],
       fields: [field(t("Pending messages"), quota)],
       submitLabel: t("Change quota"),
-      path: "quotas",
-      body: () => ({ maxPending: quota.valueAsNumber }),
+      submit: (topic) => apply("PUT", `quotas${queryString({ topic })}`, { maxPending: quota.valueAsNumber }),
     });
   });
 }
@@ -182,9 +267,8 @@ export function removeRedirectButton(from) {
 function topicOverrides({ topic, paused, limit, notPausedAt, notLimitedAt }) {
   const all = [];
   if (paused) {
-    const until = t("until {time}, by {who}", { time: formatTime(paused.until), who: formatPrincipal(paused.by) });
-    const text = paused.reason ? `${until}: ${paused.reason}` : until;
-    all.push({ kind: t("Paused"), name: topic, text, missingAt: notPausedAt, actions: [resumeButton(topic)] });
+    const actions = [resumeButton(topic)];
+    all.push({ kind: t("Paused"), name: topic, text: describeTopicPause(paused), missingAt: notPausedAt, actions });
   }
   if (limit) {
     const text = t("{limit} per second and proxy", { limit });

@@ -306,7 +306,16 @@ export interface AuditEntry {
 
 export type Messages = Merged & { messages: Message[]; next?: string | null; more?: boolean };
 export type Changed = Merged & { messages: ChangeResult[]; complete: boolean };
-export type OverrideSet = Merged & { warning?: string; redriven?: number };
+export interface OverrideSet extends Merged {
+  warning?: string;
+  redriven?: number;
+  /** The pause in force ends later than requested. A series has it in `paused`, and a topic in the other fields. */
+  kept?: boolean;
+  paused?: SeriesPause | null;
+  pausedUntil?: string;
+  by?: string;
+  reason?: string;
+}
 
 /** The response of each GET, by its path below /api/v1. */
 export interface Responses {

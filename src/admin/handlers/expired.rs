@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 
 use super::extract::ApiCall;
-use super::overrides::{MAX_NAME_BYTES, check_length, unknown_topic};
+use super::overrides::{MAX_NAME_BYTES, check_length, nothing_to_do, unknown_topic};
 use super::{AdminServices, Api, Reply};
 use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
 use crate::api::problem::Problem;
@@ -20,7 +20,13 @@ const MAX_TOKEN_BYTES: usize = 4_096;
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<ExpiredTopics> {
     let topic = checked_topic(call.query::<ExpiredQuery>()?.topic)?;
     let local = async { api.expired.list(topic.as_deref()).await.map_err(read_error) };
-    run_everywhere(&mut call, local).await.map(Json)
+    let mut all = run_everywhere(&mut call, local).await?;
+    if all.body.topics.is_empty()
+        && let Some(topic) = call.query::<ExpiredQuery>()?.topic
+    {
+        all.body.warning = unknown_topic(&api, &call, &topic).await;
+    }
+    Ok(Json(all))
 }
 
 pub(crate) async fn deliver(State(api): Api, mut call: ApiCall) -> Reply<ExpiredHandled> {
@@ -73,7 +79,8 @@ async fn change(
     if all.body.has_found_nothing()
         && let Some(topic) = topic
     {
-        all.body.warning = unknown_topic(api, call, topic).await;
+        let cause = "no saved expired message of the topic was found";
+        all.body.warning = nothing_to_do(api, call, topic, cause).await;
     }
     Ok(all)
 }

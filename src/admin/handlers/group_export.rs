@@ -41,7 +41,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
     let selection = parse_selection(&subject.selection, cursor.now_ms)?;
     let selection = with_absolute_times(&subject.selection, &selection);
     let mut export =
-        GroupExport { api: &api, peers: call.peers, selection, limit: page_size(limit)? };
+        GroupExport { api: &api, peers: call.peers.clone(), selection, limit: page_size(limit)? };
     let page = if cursor.has_begun() {
         export.read_page(&mut cursor).await?
     } else if let Some(page) = export.try_begin(&mut cursor).await? {
@@ -52,7 +52,9 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
         return Ok(([(header::WAITING, "true")], page).into_response());
     };
     let next = (!cursor.is_complete()).then(|| encode_for(&cursor, &subject));
-    Ok(Page { next, ..page }.into_response())
+    let page = Page { next, ..page };
+    let warning = page.warning(&api, &call, subject.selection.topic.as_deref()).await;
+    Ok((warning, page).into_response())
 }
 
 struct GroupExport<'a> {

@@ -1,4 +1,4 @@
-//! Pauses, rate limits, quotas, redirects and redrives.
+//! Rate limits, quotas, redirects and redrives.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -8,25 +8,22 @@ use axum::http::StatusCode;
 use super::extract::{ApiCall, parse_body};
 use super::{AdminServices, Api, Reply};
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
-    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, QuotaRequest, RateRequest, RateSet, RedirectQuery, RedirectSet, Redriven,
+    TopicQuery, UndoRedirectQuery,
 };
 use crate::api::problem::Problem;
 use crate::clock::EpochMs;
-use crate::config::times::{parse_time, stamp};
-use crate::overrides::{Override, Overrides, Pause};
+use crate::overrides::{Override, Overrides};
 
-const DEFAULT_PAUSE: &str = "1h";
 const MAX_RATE: u32 = 1_000_000;
 pub(super) const MAX_NAME_BYTES: usize = 255;
-const MAX_REASON_BYTES: usize = 4_096;
 
 pub(super) async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
     let name = name.to_owned();
     apply(api, move |all, now_ms| all.set(&name, value, now_ms)).await
 }
 
-async fn apply(
+pub(super) async fn apply(
     api: &AdminServices,
     change: impl FnOnce(&mut Overrides, EpochMs) + Send + 'static,
 ) -> Result<(), Problem> {
@@ -54,12 +51,12 @@ pub(super) fn check_length(field: &str, text: String, max: usize) -> Result<Stri
     }
 }
 
-fn topic_of(call: &ApiCall) -> Result<String, Problem> {
+pub(super) fn topic_of(call: &ApiCall) -> Result<String, Problem> {
     check_length("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
 }
 
 /// The warning for a new override, if no proxy holds messages of its topic and that is unknown.
-async fn topic_warning(
+pub(super) async fn topic_warning(
     api: &AdminServices,
     call: &ApiCall,
     topic: &str,
@@ -69,6 +66,16 @@ async fn topic_warning(
         return None;
     }
     warn_if_unknown(api, call, topic, ", so this has no effect yet").await
+}
+
+/// The warning for a change that had nothing to act on: that its topic is unknown, or else `cause`.
+pub(super) async fn nothing_to_do(
+    api: &AdminServices,
+    call: &ApiCall,
+    topic: &str,
+    cause: &str,
+) -> Option<String> {
+    unknown_topic(api, call, topic).await.or_else(|| Some(cause.to_owned()))
 }
 
 /// The warning for a request that has found nothing, if its topic is unknown.
@@ -139,60 +146,18 @@ fn spelling_hints(name: &str, known: &[String]) -> String {
     format!("{wildcards}{nearest}")
 }
 
-pub(super) fn parse_pause_end(text: &str, now_ms: EpochMs) -> Result<EpochMs, Problem> {
-    let until_ms = parse_time(text, now_ms).map_err(Problem::in_field("for"))?;
-    if until_ms <= now_ms {
-        return Err(Problem::of("for", "must end in the future; give a duration such as 2h"));
-    }
-    Ok(until_ms)
-}
-
-pub(crate) async fn pause(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<PauseSet> {
-    let (topic, now_ms) = (topic_of(&call)?, api.timers.now_ms());
-    let PauseRequest { until, reason } =
-        parse_body(&body, r#"{"for": "2h", "reason": "maintenance"}"#)?;
-    let reason = check_length("reason", reason, MAX_REASON_BYTES)?;
-    let until_ms = parse_pause_end(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)?;
-    call.request = call
-        .request
-        .json(&PauseRequest { until: Some(until_ms.to_string()), reason: reason.clone() });
-    let local = async {
-        let pause = Pause { since_ms: now_ms, until_ms, reason, by: call.principal.to_string() };
-        set(&api, &topic, Override::Pause(Some(pause))).await?;
-        Ok(PauseSet {
-            topic: topic.clone(),
-            paused_until: stamp(until_ms),
-            pending: api.status.pending(&topic),
-            warning: None,
-        })
-    };
-    let mut all = call.run_on_owners(local).await?;
-    all.body.warning = topic_warning(&api, &call, &topic, all.body.pending).await;
-    Ok(all)
-}
-
-pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<Resumed> {
-    let topic = topic_of(&call)?;
-    let was_paused = api.status.overrides.current().paused.contains_key(&topic);
-    let local = async {
-        set(&api, &topic, Override::Pause(None)).await?;
-        Ok(Resumed { topic: topic.clone(), was_paused, warning: None })
-    };
-    let mut all = call.run_on_owners(local).await?;
-    if !all.body.was_paused {
-        all.body.warning = unknown_topic(&api, &call, &topic).await;
-    }
-    Ok(all)
-}
-
-pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<RateSet> {
-    let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
+pub(super) fn check_rate(per_second: u64) -> Result<u32, Problem> {
     let rate = u32::try_from(per_second).ok().filter(|rate| (1..=MAX_RATE).contains(rate));
     let invalid = format!(
         "must be from 1 to {MAX_RATE}; use DELETE to remove the rate limit, or pause the \
              topic to stop delivery"
     );
-    let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
+    rate.ok_or_else(|| Problem::of("perSecond", invalid))
+}
+
+pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<RateSet> {
+    let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
+    let rate = check_rate(per_second)?;
     call.request = call.request.body(body);
     change_limit(&api, &call, Some(rate), Override::Rate).await
 }
@@ -220,13 +185,22 @@ async fn change_limit(
     kind: fn(Option<u32>) -> Override,
 ) -> Reply<RateSet> {
     let topic = topic_of(call)?;
+    let (value, before) = (kind(limit), api.status.overrides.snapshot());
+    let (limits, absence) = match value {
+        Override::Quota(_) => (&before.quotas, "the topic had no quota besides --max-pending"),
+        _ => (&before.rates, "the topic had no rate limit"),
+    };
+    let previous_limit = limits.get(&topic).copied().filter(|it| Some(*it) != limit);
     let local = async {
-        set(api, &topic, kind(limit)).await?;
-        Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
+        set(api, &topic, value).await?;
+        let pending = api.status.pending(&topic);
+        Ok(RateSet { topic, limit, previous_limit, pending, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;
     if limit.is_some() {
         all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
+    } else if all.body.previous_limit.is_none() {
+        all.body.warning = nothing_to_do(api, call, &all.body.topic, absence).await;
     } else if all.body.pending.unwrap_or(0) == 0 {
         all.body.warning = unknown_topic(api, call, &all.body.topic).await;
     }
@@ -271,6 +245,7 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
     let name_warning = unknown_source(&from, &to, &known, api.status.journal.is_some());
     let journal_warning =
         api.status.journal.as_ref().map(|_| explain_redirect(&from, &value, has_master));
+    let previous_to = redirect_target(&api, &from).filter(|it| *it != to);
     let local = async {
         let source = from.clone();
         let target = to.clone();
@@ -281,7 +256,7 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
             }
         };
         apply(&api, change).await?;
-        Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
+        Ok(RedirectSet { from: from.clone(), to: Some(to), previous_to, overdue, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;
     all.body.warning = match all.body.overdue {
@@ -289,6 +264,10 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
         _ => journal_warning,
     };
     Ok(all)
+}
+
+fn redirect_target(api: &AdminServices, from: &str) -> Option<String> {
+    api.status.overrides.snapshot().redirects.get(from).cloned()
 }
 
 /// What a redirect means with a journal.
@@ -318,12 +297,19 @@ fn explain_redirect(from: &str, redirect: &Override, has_master: bool) -> String
 
 pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {
     let from = check_length("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
-    call.run_on_owners(async {
+    let previous_to = redirect_target(&api, &from);
+    let local = async {
         let source = from.clone();
         apply(&api, move |all, now_ms| all.remove_redirect(&source, now_ms)).await?;
-        Ok(RedirectSet { from, ..RedirectSet::default() })
-    })
-    .await
+        Ok(RedirectSet { from: from.clone(), previous_to, ..RedirectSet::default() })
+    };
+    let mut all = call.run_on_owners(local).await?;
+    if all.body.previous_to.is_none() {
+        let sources = Vec::from_iter(api.status.overrides.snapshot().redirects.keys().cloned());
+        let hints = spelling_hints(&from, &sources);
+        all.body.warning = Some(format!("no broker {from:?} was redirected.{hints}"));
+    }
+    Ok(all)
 }
 
 pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
@@ -336,7 +322,8 @@ pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     if all.body.redriven == 0
         && let Some(topic) = &topic
     {
-        all.body.warning = unknown_topic(&api, &call, topic).await;
+        let cause = "no parked message of the topic was found";
+        all.body.warning = nothing_to_do(&api, &call, topic, cause).await;
     }
     Ok(all)
 }

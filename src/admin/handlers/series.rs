@@ -2,10 +2,12 @@
 
 use axum::body::Bytes;
 use axum::extract::State;
+use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, parse_body};
 use super::messages::{by_schedule_name, find_local};
-use super::overrides::{MAX_NAME_BYTES, check_length, parse_pause_end, set};
+use super::overrides::{MAX_NAME_BYTES, check_length, nothing_to_do, set};
+use super::pauses::{adopt_longer, may_shorten, parse_pause_end, prepare_forward, set_pause};
 use super::{AdminServices, Api, Reply};
 use crate::api::client::Request;
 use crate::api::messages::{Message, NameQuery};
@@ -18,7 +20,7 @@ use crate::api::{Merged, path};
 use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::intercept::schedule::check_name;
-use crate::overrides::{Override, Pause, series_key};
+use crate::overrides::{NewPause, Override, Pause, PauseKind, series_key};
 use crate::peers::Extent;
 
 const MAX_PAUSES: usize = 2_000;
@@ -34,10 +36,12 @@ fn series_of(call: &ApiCall) -> Result<TopicAndName, Problem> {
 pub(crate) async fn pause(
     State(api): Api,
     mut call: ApiCall,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Reply<SeriesPauseSet> {
     let (of, now_ms) = (series_of(&call)?, api.timers.now_ms());
-    let SeriesPauseRequest { until, due_ms, reason } = parse_body(&body, r#"{"for": "2h"}"#)?;
+    let SeriesPauseRequest { until, due_ms, reason, shorten } =
+        parse_body(&body, r#"{"for": "2h"}"#)?;
     let reason = check_length("reason", reason, MAX_REASON_BYTES)?;
     let (key, overrides) = (series_key(&of.topic, &of.name), api.status.overrides.current());
     if !overrides.series_pauses.contains_key(&key) && overrides.series_pauses.len() >= MAX_PAUSES {
@@ -58,8 +62,7 @@ pub(crate) async fn pause(
         None => ending_at(EpochMs::MAX),
         Some(UNTIL_NEXT) => {
             let due_ms = due_ms.map_or_else(|| next_due_ms(&found), Ok)?;
-            let earlier = overrides.series_pause(of.topic.as_bytes(), &of.name, due_ms);
-            earlier.cloned().unwrap_or(Pause { since_ms: due_ms, ..ending_at(due_ms) })
+            Pause { since_ms: due_ms, ..ending_at(due_ms) }
         }
         // An earlier pause may have ended, and still cover an overdue occurrence.
         Some(end) if call.is_forwarded() => {
@@ -68,19 +71,35 @@ pub(crate) async fn pause(
         // A user's end is exclusive. A stored or forwarded one is inclusive.
         Some(end) => ending_at(parse_pause_end(end, now_ms)? - 1),
     };
-    let paused = SeriesPause::from(&pause);
-    let due_ms = pause.is_skip().then_some(pause.until_ms);
-    let until = if pause.is_skip() { until } else { paused.until.clone() };
-    let forwarded = SeriesPauseRequest { until, due_ms, reason: pause.reason.clone() };
-    call.request = call.request.json(&forwarded);
+    // After a reschedule or with a new rule, a skip is no longer that of the next occurrence.
+    let has_outdated_skip = overrides.series_pauses.get(&key).is_some_and(|it| {
+        it.is_skip() && found.occurrences.last().is_some_and(|next| next.due_ms != it.until_ms)
+    });
+    let may_shorten =
+        !pause.is_skip() && (has_outdated_skip || may_shorten(&call, &headers, shorten));
+    let new = NewPause { kind: PauseKind::Series, key, pause, may_shorten };
+    let forwarded = prepare_forward(&api, &mut call, &new);
+    let due_ms = forwarded.is_skip().then_some(forwarded.until_ms);
+    let until = match due_ms {
+        Some(_) => Some(UNTIL_NEXT.to_owned()),
+        None => SeriesPause::from(&forwarded).until,
+    };
+    let reason = forwarded.reason;
+    call.request = call.request.json(&SeriesPauseRequest { until, due_ms, reason, shorten: false });
     let is_unknown = found.occurrence.is_none() && found.undecided.is_none();
     let warning = is_unknown.then(|| format!("{NO_SERIES}; it will start paused"));
-    let removed = running_pause(&api, &key).filter(|it| it.until != paused.until);
+    let earlier = running_pause(&api, &new.key);
     let local = async {
-        set(&api, &key, Override::SeriesPause(Some(pause))).await?;
+        let paused = SeriesPause::from(&set_pause(&api, &new).await?);
+        let removed = earlier.filter(|it| *it != paused);
         Ok(SeriesPauseSet { paused: Some(paused), removed, warning, ..SeriesPauseSet::default() })
     };
     let mut reply = call.run_on_owners(local).await?;
+    if let Some(reported) = reply.body.paused.clone() {
+        reply.body.kept =
+            !new.pause.is_skip() && reported.until != SeriesPause::from(&new.pause).until;
+        adopt_longer(&api, &new, reported).await?;
+    }
     Box::pin(add_schedule(&api, &call, &of, &mut reply.0)).await;
     Ok(reply)
 }
@@ -97,15 +116,15 @@ pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<SeriesPauseS
     let of = series_of(&call)?;
     let key = series_key(&of.topic, &of.name);
     let removed = running_pause(&api, &key);
-    let warning = match removed {
-        Some(_) => None,
-        None => Some("no series with this topic and name was paused".to_owned()),
-    };
     let local = async {
         set(&api, &key, Override::SeriesPause(None)).await?;
-        Ok(SeriesPauseSet { removed, warning, ..SeriesPauseSet::default() })
+        Ok(SeriesPauseSet { removed, ..SeriesPauseSet::default() })
     };
     let mut reply = call.run_on_owners(local).await?;
+    if reply.body.removed.is_none() {
+        let cause = "no series with this topic and name was paused; `status` lists those that are";
+        reply.body.warning = nothing_to_do(&api, &call, &of.topic, cause).await;
+    }
     Box::pin(add_schedule(&api, &call, &of, &mut reply.0)).await;
     Ok(reply)
 }

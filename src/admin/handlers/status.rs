@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use super::extract::{ApiCall, bounded};
+use super::overrides::unknown_topic;
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, bars, default_bars};
 use crate::admin::status::overrides;
@@ -114,6 +115,12 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
     let local = async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) };
     let Json(mut merged) = call.run_on_owners(local).await?;
     merged.body.end_at(to_ms);
+    if let Some(topic) = &query.topic
+        && merged.body.later == 0
+        && merged.body.bars.iter().all(|it| it.due == 0)
+    {
+        merged.body.warning = unknown_topic(&api, &call, topic).await;
+    }
     Ok(Json(merged))
 }
 

@@ -10,6 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, bounded, invalid_cursor, outdated_caller, parse_after, parse_body};
+use super::overrides::unknown_topic;
 use super::selection_parser::parse_selection;
 use super::{AdminServices, Api};
 use crate::api::header;
@@ -48,6 +49,26 @@ pub(super) struct Page {
     pub(super) is_partial: bool,
 }
 
+impl Page {
+    /// The header that reports an unknown topic, if this is the last page and it is empty.
+    pub(super) async fn warning(
+        &self,
+        api: &AdminServices,
+        call: &ApiCall,
+        topic: Option<&str>,
+    ) -> Option<[(&'static str, String); 1]> {
+        let topic = topic.filter(|_| self.lines.is_empty() && self.next.is_none())?;
+        let mut value = String::new();
+        for character in unknown_topic(api, call, topic).await?.chars() {
+            match character {
+                ' '..='~' => value.push(character),
+                _ => value.extend(character.escape_unicode()),
+            }
+        }
+        Some([(header::WARNING, value)])
+    }
+}
+
 impl IntoResponse for Page {
     fn into_response(self) -> Response {
         let next = self.next.map(|cursor| [(header::NEXT, cursor)]);
@@ -58,11 +79,13 @@ impl IntoResponse for Page {
 
 pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
     let (given, query) = call.selection_and::<ExportQuery>()?;
+    let topic = given.topic.clone();
     let page = read_page(&api, given, query).await?;
+    let warning = page.warning(&api, &call, topic.as_deref()).await;
     let ownership = [(header::OWNERSHIP, api.ownership_mark())];
     let has_others = api.peers.may_have_others().await;
     let excludes = has_others.then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
-    Ok((ownership, excludes, page).into_response())
+    Ok((ownership, excludes, warning, page).into_response())
 }
 
 pub(super) async fn read_page(

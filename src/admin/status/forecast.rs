@@ -72,6 +72,7 @@ impl StatusService {
                 fastest_per_second,
                 later,
                 later_from_ms,
+                warning: None,
             }
         })
     }

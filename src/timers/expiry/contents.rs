@@ -58,7 +58,7 @@ impl SummaryCache {
                 }
                 Ok(None) => {}
                 Err(_) => {
-                    let contents = ExpiredTopics { topics: Vec::new(), unreadable: 1 };
+                    let contents = ExpiredTopics { unreadable: 1, ..ExpiredTopics::default() };
                     all.push(FileSummary { path, len: 0, contents, modified: None });
                 }
             }
@@ -90,7 +90,8 @@ fn summary_of(path: &Path, earlier: Option<FileSummary>) -> io::Result<FileSumma
             topics.insert(one.topic.clone(), one);
         }
     }
-    let contents = ExpiredTopics { topics: topics.into_values().collect(), unreadable };
+    let contents =
+        ExpiredTopics { topics: topics.into_values().collect(), unreadable, warning: None };
     Ok(FileSummary { path: path.to_owned(), len, contents, modified })
 }
 

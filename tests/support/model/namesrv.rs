@@ -46,6 +46,7 @@ pub(super) fn add_other_cluster(route: Packet, address: SocketAddr) -> Packet {
 }
 
 const QUERY_DATA_VERSION: i32 = 322;
+const TOPIC_LIST: i32 = 206;
 
 pub(super) fn handle(
     request: &Packet,
@@ -91,6 +92,8 @@ pub(super) fn handle(
         // No broker of the model has this version.
         QUERY_DATA_VERSION => json!({"counter": 1, "timestamp": 1}),
         request::KV_LIST => return Some(Packet::error(response::NOT_FOUND, "No config item")),
+        // Without a response, each warning about a topic would wait for its timeout.
+        TOPIC_LIST => return Some(Packet::error(response::UNSUPPORTED, "no list of topics")),
         // A 4.x name server ignores requests that it does not know.
         _ => return None,
     };

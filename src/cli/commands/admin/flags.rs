@@ -273,7 +273,8 @@ pub(crate) enum AdminSubcommand {
     },
     /// Pause delivery for a topic or a series.
     ///
-    /// The proxy still accepts new messages. The pause persists across restarts.
+    /// The proxy still accepts new messages. The pause persists across restarts. If a pause or skip
+    /// that ends later is in force, that end stays.
     Pause {
         /// Topic to pause.
         topic: String,
@@ -288,16 +289,24 @@ pub(crate) enum AdminSubcommand {
         /// Reason for the pause, shown by `topics`.
         #[arg(long, default_value = "")]
         reason: String,
+        /// Replace a pause or skip that ends later.
+        #[arg(long)]
+        shorten: bool,
     },
     /// Resume delivery for a paused topic or series.
     ///
-    /// All overdue messages are delivered immediately. To avoid a burst, set a `rate` first.
+    /// The overdue messages, which `topics` counts, are delivered at full speed unless the topic has
+    /// a rate limit. To avoid a burst, add --rate.
     Resume {
         /// Topic to resume.
         topic: String,
         /// Resume only this series, from its next occurrence on. That also undoes a skip.
         #[arg(long, value_parser = schedule_name)]
         name: Option<String>,
+        /// First limit the topic to this many messages per second and proxy. The limit stays until
+        /// `rate TOPIC off`.
+        #[arg(long, value_name = "PER_SECOND", conflicts_with = "name")]
+        rate: Option<u64>,
     },
     /// Skip the next occurrence of a series.
     Skip(SeriesArgs),

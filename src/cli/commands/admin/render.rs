@@ -23,11 +23,14 @@ use crate::config::times::rfc3339;
 use crate::config::units::Millis;
 use crate::domain::runs::{Run, RunOutcome};
 use crate::timers::MAX_MESSAGES;
+use crate::util::shell::ShellCommand;
 
 /// Limits the width of keys and tags in a list. A single message and `--json` show them in full.
 const MAX_KEY_COLUMNS: usize = 64;
 const UNCONFIRMED: &str =
     "INCOMPLETE: not confirmed by the proxies listed above; retry when they respond";
+const LATER_END_KEPT: &str =
+    "an earlier request ends later than yours, so that end stays; to replace it, add --shorten";
 
 pub(crate) trait Render: DeserializeOwned {
     fn render(&self, text: &mut Text);
@@ -371,6 +374,7 @@ impl Render for Forecast {
             text.field("due later", later);
         }
         text.field("highest delivery rate so far, per second", self.fastest_per_second);
+        text.optional("warning", self.warning.as_ref());
     }
 }
 
@@ -385,6 +389,12 @@ impl Render for PauseSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
         text.field("paused until", Text::date(&self.paused_until));
+        if self.kept {
+            text.field("by", &self.by);
+            text.field("reason", &self.reason);
+            text.field("warning", LATER_END_KEPT);
+        }
+        text.optional("was paused", self.removed.as_ref().and_then(overrides::topic_pause));
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -402,6 +412,7 @@ impl Render for SeriesPauseSet {
         let label = if is_skip { "skipped" } else { "first skipped" };
         text.optional(label, self.skipped.as_ref().map(Text::date));
         text.optional("next delivery", self.next_delivery.as_ref().map(Text::date));
+        text.optional("warning", self.kept.then_some(LATER_END_KEPT));
         text.optional("warning", self.warning.as_ref());
     }
 }
@@ -410,6 +421,14 @@ impl Render for Resumed {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
         text.field("was paused", self.was_paused);
+        text.optional("ended pause", self.removed.as_ref().and_then(overrides::topic_pause));
+        text.optional("overdue", self.overdue);
+        text.optional("limit", self.limit);
+        text.optional("previous limit", self.previous_limit);
+        if self.limit.is_none() && self.overdue > Some(0) {
+            let remedy = ShellCommand::new("rate").topic(&self.topic).argument("100");
+            text.line(format!("they are delivered at full speed; `{remedy}` would slow them down"));
+        }
         text.optional("warning", self.warning.as_ref());
     }
 }
@@ -418,6 +437,7 @@ impl Render for RateSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
         text.field("limit", self.limit.and_then(cell).unwrap_or_else(|| "off".into()));
+        text.optional("previous limit", self.previous_limit);
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -427,6 +447,7 @@ impl Render for RedirectSet {
     fn render(&self, text: &mut Text) {
         text.field("from", &self.from);
         text.field("to", self.to.as_deref().unwrap_or("off"));
+        text.optional("previous target", self.previous_to.as_ref());
         text.optional("overdue", self.overdue);
         text.optional("warning", self.warning.as_ref());
     }

@@ -117,6 +117,9 @@ pub(super) async fn run(proxy: &AdminOptions, args: ExportArgs) -> anyhow::Resul
     out.write_all(format!("{trailer}\n").as_bytes()).context(WRITE_FAILED)?;
     result.with_context(|| format!("exported only {count}"))?;
     note!("exported {count}");
+    if let Some(warning) = pages.warning.filter(|_| messages == 0) {
+        note!("warning: {warning}");
+    }
     if let Some(peers) = pages.excluded {
         note!("the export has only this proxy's messages, not those of its peers: {peers}");
     }

@@ -55,6 +55,8 @@ pub(super) struct ExportPages<'a> {
     pub(super) position: ExportPosition,
     /// The proxy's peers, if their messages are not included.
     pub(super) excluded: Option<String>,
+    /// Set if the last page was empty, and the topic may be mistyped.
+    pub(super) warning: Option<String>,
     is_waiting: bool,
 }
 
@@ -64,7 +66,7 @@ impl<'a> ExportPages<'a> {
         position: ExportPosition,
         limit: Option<usize>,
     ) -> Self {
-        Self { proxy, limit, position, excluded: None, is_waiting: false }
+        Self { proxy, limit, position, excluded: None, warning: None, is_waiting: false }
     }
 
     /// The lines of the next page. `None` means that the export is complete. If it fails or is
@@ -81,6 +83,7 @@ impl<'a> ExportPages<'a> {
         let lines = page.bytes()?.clone();
         self.position.next = page.header(header::NEXT).map_or(NextPage::End, NextPage::After);
         self.excluded = page.header(header::EXCLUDES);
+        self.warning = page.header(header::WARNING);
         Ok(Some(lines))
     }
 

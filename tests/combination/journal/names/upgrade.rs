@@ -105,4 +105,12 @@ fn either_release_pauses_a_series_of_the_other() {
             assert_eq!(test.lookup(owner, name)[0]["series"]["paused"].is_object(), is_paused);
         }
     }
+    // The last release gets what it knows: the pause in force, and a PATCH in place of a POST.
+    let path = format!("pauses?topic={TOPIC}");
+    let long = test.group.api(B, "PUT", &path, r#"{"for": "2h"}"#).json();
+    let short = test.group.api(A, "PUT", &path, r#"{"for": "5m"}"#).json();
+    assert!(short["problems"].is_null() && short["pausedUntil"] == long["pausedUntil"], "{short}");
+    let path = format!("timers/reschedule?topic={TOPIC}&name=second");
+    let moved = test.group.api(A, "POST", &path, r#"{"due": "2h"}"#).json();
+    assert!(moved["problems"].is_null() && moved["messages"][0]["outcome"] == "moved", "{moved}");
 }

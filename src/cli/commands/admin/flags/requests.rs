@@ -12,7 +12,7 @@ use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
-    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    RedirectSet, Redriven, ResumeQuery, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
@@ -67,10 +67,14 @@ impl AdminSubcommand {
                 let query = ForecastQuery { topic, step, from, to, ..ForecastQuery::default() };
                 command::<Forecast>(Request::get(path::FORECAST).query(&query))
             }
-            Self::Pause { topic, name, lasts, reason } => pause(topic, name, lasts, reason),
-            Self::Resume { topic, name } => resume(topic, name),
+            Self::Pause { topic, name, lasts, reason, shorten } => {
+                pause(topic, name, &PauseRequest { until: lasts, reason, shorten })
+            }
+            Self::Resume { topic, name, rate } => resume(topic, name, rate),
             Self::Skip(it) => {
-                pause(it.topic, Some(it.name), Some(UNTIL_NEXT.into()), String::new())
+                let until = Some(UNTIL_NEXT.into());
+                let body = PauseRequest { until, reason: String::new(), shorten: false };
+                pause(it.topic, Some(it.name), &body)
             }
             Self::Run(it) => run_now(Some(it.topic), Some(it.name)),
             Self::Rate { topic, per_second } => rate(topic, per_second),
@@ -236,24 +240,18 @@ fn redirect(from: String, to: String, permanent: bool, force: bool) -> AdminComm
     command::<RedirectSet>(put(path::REDIRECTS).query(&query))
 }
 
-fn pause(
-    topic: String,
-    name: Option<String>,
-    until: Option<String>,
-    reason: String,
-) -> AdminCommand {
-    let body = PauseRequest { until, reason };
+fn pause(topic: String, name: Option<String>, body: &PauseRequest) -> AdminCommand {
     match name {
-        None => command::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(&body)),
+        None => command::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(body)),
         Some(name) => command::<SeriesPauseSet>(
-            put(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }).json(&body),
+            put(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }).json(body),
         ),
     }
 }
 
-fn resume(topic: String, name: Option<String>) -> AdminCommand {
+fn resume(topic: String, name: Option<String>, per_second: Option<u64>) -> AdminCommand {
     match name {
-        None => command::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic })),
+        None => command::<Resumed>(delete(path::PAUSES).query(&ResumeQuery { topic, per_second })),
         Some(name) => command::<SeriesPauseSet>(
             delete(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }),
         ),

@@ -16,6 +16,7 @@ impl Render for ExpiredTopics {
             ]
         });
         text.optional("unreadable lines", nonzero(self.unreadable));
+        text.optional("warning", self.warning.as_ref());
     }
 }
 

@@ -1,6 +1,7 @@
 //! Formats the overrides of a status, each with the command that removes it.
 
 use super::{Text, cell, json_name, named, nonzero, series_pause};
+use crate::api::series::SeriesPause;
 use crate::api::status::{ActiveOverride, OverrideKind};
 use crate::util::shell::ShellCommand;
 
@@ -25,14 +26,15 @@ pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
     text.optional("further overrides in --json", nonzero(others.len()));
 }
 
+pub(super) fn topic_pause(pause: &SeriesPause) -> Option<String> {
+    let until = Text::date(pause.until.as_ref()?);
+    let reason = named(":", Some(&pause.reason)).unwrap_or_default();
+    Some(format!("until {until}, by {}{reason}", pause.by))
+}
+
 fn details(entry: &ActiveOverride) -> Option<String> {
     match entry.kind {
-        OverrideKind::Pause => {
-            let pause = entry.pause.as_ref()?;
-            let until = Text::date(pause.until.as_ref()?);
-            let reason = named(":", Some(&pause.reason)).unwrap_or_default();
-            Some(format!("until {until}, by {}{reason}", pause.by))
-        }
+        OverrideKind::Pause => topic_pause(entry.pause.as_ref()?),
         OverrideKind::SeriesPause => entry.pause.as_ref().map(series_pause),
         OverrideKind::RateLimit => Some(format!("{} per second and proxy", entry.limit?)),
         OverrideKind::Quota => Some(format!("{} messages per proxy", entry.limit?)),

@@ -12,7 +12,7 @@ use crate::journal::{A, B};
 const UNEXPECTED: &str = "UNEXPECTED";
 /// What the rows give to `--by`.
 const SHIFT_MS: i64 = 7 * 60_000;
-const LIFTED: [&str; 2] = ["was paused: ", r#""removed""#];
+const LIFTED: [&str; 4] = ["was paused: ", r#""removed""#, "previous limit: ", "previousLimit"];
 
 pub(super) struct Change {
     pub(super) word: &'static str,

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
+
 use super::request::as_route;
-use super::table::{self, TOKENS};
+use super::table::{self, Column, TOKENS};
 use crate::journal::A;
 use crate::journal::names::Test;
 
@@ -25,6 +27,8 @@ const READ_ONLY: [&str; 13] = [
     "topics",
     "verify",
 ];
+/// Their topic is one of the brokers, and selects no held messages.
+const BROKER_TOPICS: [&str; 2] = ["audit", "import"];
 /// Flags that do not decide what kind of change a command makes.
 const COMMON_FLAGS: &str = "admin admin-ca help json local-time settings token-file topic";
 const NEUTRAL_FLAGS: [(&str, &str); 12] = [
@@ -55,6 +59,46 @@ fn requests_with_tokens() -> Vec<&'static str> {
     rows.into_iter().flat_map(|row| row.requests).collect()
 }
 
+/// The requests of the rows in which a misspelled topic fails or is reported.
+fn requests_that_report_a_misspelled_topic() -> Vec<&'static str> {
+    let reports = |cell: &table::Cell| {
+        let is_stated = cell.statements.iter().any(|it| ["warns", "unknown"].contains(it));
+        cell.column == Column::MisspelledTopic && (is_stated || !matches!(cell.code, 0 | 200))
+    };
+    let rows = table::rows().into_iter().filter(|row| row.cells.iter().any(reports));
+    rows.flat_map(|row| row.requests).collect()
+}
+
+/// The other tests would accept a cell that records such a fault as expected.
+#[test]
+fn no_request_for_a_topic_does_nothing_silently() {
+    let mut silent = Vec::new();
+    for row in table::rows().iter().filter(|it| it.text.contains("{topic}")) {
+        for cell in row.cells.iter().filter(|it| matches!(it.code, 0 | 200)) {
+            if cell.changes.is_empty() && cell.statements.is_empty() {
+                silent.push(format!("[{:?}] {}", cell.column, row.text));
+            }
+        }
+    }
+    assert!(silent.is_empty(), "these must say that they have done nothing: {silent:#?}");
+}
+
+#[test]
+fn every_command_with_a_topic_reports_a_misspelled_one() {
+    let requests = requests_that_report_a_misspelled_topic();
+    let mut missing = Vec::new();
+    for command in rocketmq_timer_proxy::cli::command().get_subcommands() {
+        let name = command.get_name();
+        let has_topic = command.get_arguments().any(|it| it.get_long() == Some("topic"));
+        let is_exempt = STANDALONE.contains(&name) || BROKER_TOPICS.contains(&name);
+        let has_row = requests.iter().any(|it| it.split(' ').next() == Some(name));
+        if has_topic && !is_exempt && !has_row {
+            missing.push(name.to_owned());
+        }
+    }
+    assert!(missing.is_empty(), "give these a row with a cell for topic?: {missing:?}");
+}
+
 #[test]
 fn every_command_and_flag_has_a_row() {
     let requests = requests_with_tokens();
@@ -83,21 +127,37 @@ fn every_command_and_flag_has_a_row() {
     assert!(missing.is_empty(), "add these to table.txt, or list them as harmless: {missing:?}");
 }
 
-#[test]
-fn every_route_that_changes_something_has_a_row() {
-    let mut covered = BTreeSet::new();
-    for (method, path, _) in requests_with_tokens().into_iter().filter_map(as_route) {
+fn routes_of(requests: Vec<&'static str>) -> BTreeSet<String> {
+    let mut routes = BTreeSet::new();
+    for (method, path, _) in requests.into_iter().filter_map(as_route) {
         let path = path.split('?').next().unwrap();
-        covered.insert(format!("{} /api/v1/{path}", method.to_lowercase()));
+        routes.insert(format!("{} /api/v1/{path}", method.to_lowercase()));
     }
+    routes
+}
+
+/// A confirm has the topic of its preview, and a proxy forwards the topic of its caller.
+fn takes_topic_from_user(operation: &Value) -> bool {
+    let parameters = operation["parameters"].as_array().map_or(&[][..], Vec::as_slice);
+    parameters.iter().any(|it| it["name"] == "topic")
+        && !parameters.iter().any(|it| it["name"] == "confirm" && it["required"] == true)
+        && !operation["summary"].as_str().unwrap().starts_with("between proxies")
+}
+
+#[test]
+fn every_route_that_changes_something_or_takes_a_topic_has_a_row() {
+    let with_tokens = routes_of(requests_with_tokens());
+    let with_misspelling = routes_of(requests_that_report_a_misspelled_topic());
     let test = Test::single(&[]);
     let document = test.group.api(A, "GET", "openapi.json", "").json();
     let mut missing = Vec::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
-        for method in operations.as_object().unwrap().keys() {
+        for (method, operation) in operations.as_object().unwrap() {
             let route = format!("{method} {path}");
-            if method != "get" && !covered.contains(&route) {
+            if method != "get" && !with_tokens.contains(&route) {
                 missing.push(route);
+            } else if takes_topic_from_user(operation) && !with_misspelling.contains(&route) {
+                missing.push(format!("{route} with a misspelled topic"));
             }
         }
     }

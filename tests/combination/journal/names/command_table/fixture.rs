@@ -11,11 +11,8 @@ use crate::http::{Request, Response};
 use crate::journal::names::Test;
 use crate::journal::names::sender::unnamed;
 use crate::journal::{A, B, Side};
-use crate::model::Fault;
 use crate::scenario::{HOUR, Setup};
-use crate::wire::response::UNSUPPORTED;
 
-const TOPIC_LIST: i32 = 206;
 /// Beyond the ranges of the table's requests, and beyond the timers of the [`StockCluster`].
 const BYSTANDER_DELAY_MS: i64 = 240 * HOUR;
 
@@ -84,8 +81,6 @@ impl Fixture {
 }
 
 fn configure(mut test: Test) -> Test {
-    // The model ignores this request, and each warning about a topic would wait for its timeout.
-    test.broker.inject(&[TOPIC_LIST], Fault::Reject(UNSUPPORTED));
     for side in [A, B] {
         let settings = &mut test.group.members[side].settings;
         settings.set_file_flag("--admin-token-file", "tokens", &token_file());

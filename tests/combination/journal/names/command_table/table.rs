@@ -110,11 +110,13 @@ pub(super) fn wordings_of(word: &str, target: &Target) -> Vec<String> {
             return vec![word.to_owned()];
         }
         "already" => &["known ", "0 imported, 1 already held"],
+        "by-name" => &["Resume each by its name"],
         "denied" => &["token"],
         "ends" => &["ends 1 series for good"],
         "hint" => &["also give the topic %RETRY%GROUP"],
         "kept" => &["not stored", "kept here: 1", r#""kept":1"#],
         "known" => &["known ", "1 skipped"],
+        "longer" => &["that end stays", r#""kept":true"#],
         "migrated" => &["migrated to"],
         "none" => &["none", "nothing to cancel", " 0 messages", r#""messages":[]"#],
         "pause" => &["until resumed", r#""until":null"#],

@@ -3,6 +3,7 @@
 use rocketmq_timer_proxy::config::times::stamp;
 
 use super::{Stepped, await_condition};
+use crate::http::Request;
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
 use crate::scenario::{Fault, Setup};
@@ -119,6 +120,30 @@ fn a_skip_names_the_skipped_occurrence_and_the_next_delivery() {
         "{output}"
     );
     assert!(output.contains(&format!("next delivery: {first}")), "{output}");
+}
+
+#[test]
+fn a_short_pause_at_another_proxy_leaves_a_skip_and_a_longer_pause_in_force() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    command(&run.test, "skip");
+    let output = run.test.expect_exit(B, &["pause", TOPIC, "--name", NAME, "--for=2s"], 0);
+    assert!(output.contains(&format!("next delivery: {}", stamp(run.time_of(2)))), "{output}");
+    run.deliver(1);
+    run.deliver(2);
+    assert_eq!(run.delivered_hours(NAME), [2]);
+
+    // Only B has the long pause, as if it had come at the same time as the short one.
+    let path = format!("pauses?topic={TOPIC}");
+    let forwarded = Request::api("PUT", &path).local();
+    let long = run.test.group.members[B].endpoint.send(forwarded.body(r#"{"for": "9h"}"#)).json();
+    let short = run.test.group.api(A, "PUT", &path, r#"{"for": "5m"}"#).json();
+    assert!(short["kept"] == true && short["pausedUntil"] == long["pausedUntil"], "{short} {long}");
+    for at in [A, B] {
+        let overrides = run.test.group.api(at, "GET", "overrides", "").json();
+        let until_ms = overrides["paused"][TOPIC]["until_ms"].as_i64().unwrap();
+        assert_eq!(long["pausedUntil"], stamp(until_ms));
+    }
 }
 
 #[test]
