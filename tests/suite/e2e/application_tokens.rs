@@ -64,6 +64,7 @@ impl Node {
             "GET /api/v1/timers/NAME",
             "DELETE /api/v1/timers/NAME",
             r#"PATCH /api/v1/timers/NAME {"due": "0s"}"#,
+            r#"POST /api/v1/timers/NAME/reschedule {"due": "0s"}"#,
             "GET /api/v1/timers?topic=Orders&key=NAME",
             "DELETE /api/v1/timers?topic=Orders&key=NAME",
         ] {
@@ -91,7 +92,8 @@ async fn every_other_request_is_forbidden() {
     }
     allowed.sort_unstable();
     let expected = "cancelList cancelMessage cancelMessages changeCopies findMessage getAccess \
-        getConsumption getOpenApi listMessages rescheduleMessage rescheduleMessages runCancelSteps";
+        getConsumption getOpenApi listMessages rescheduleMessage rescheduleMessageByPost \
+        rescheduleMessages rescheduleMessagesByPost runCancelSteps";
     assert_eq!(allowed.join(" "), expected);
     for request in [
         "GET /api/v1/export",
