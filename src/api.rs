@@ -21,6 +21,7 @@ pub(crate) mod problem;
 pub(crate) mod recall;
 pub(crate) mod release;
 pub(crate) mod rows;
+pub(crate) mod search;
 pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod status;
@@ -43,6 +44,7 @@ pub(crate) mod path {
     pub(crate) const RESCHEDULE_TIMERS: &str = "/api/v1/timers/reschedule";
     pub(crate) const RESCHEDULE_TIMER: &str = "/api/v1/timers/{id}/reschedule";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
+    pub(crate) const SEARCH: &str = "/api/v1/search";
     pub(crate) const SELECTION: &str = "/api/v1/selection";
     pub(crate) const RESCHEDULE_SELECTION: &str = "/api/v1/selection/reschedule";
     pub(crate) const RECALL: &str = "/api/v1/recall";

@@ -100,9 +100,7 @@ pub(crate) const NOTHING_STORED: &str = "; nothing was stored";
 pub(crate) enum TimerError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    #[error(
-        "no such message is known: it was never held, or it has completed and is not in the history"
-    )]
+    #[error("no such message is known: none is held, and the history has none")]
     NotFound,
     #[error("{0:?} is a message key or name, not an id: give the topic as well")]
     KeyWithoutTopic(String),
@@ -226,8 +224,13 @@ impl TimerService {
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 
+    /// The retention of the history.
+    pub(crate) fn history_ms(&self) -> i64 {
+        millis(self.settings.history)
+    }
+
     fn history_start_ms(&self) -> EpochMs {
-        self.now_ms().saturating_sub(millis(self.settings.history))
+        self.now_ms().saturating_sub(self.history_ms())
     }
 
     /// Whether the history may name transferred messages. If not, most changes need not read it.

@@ -1,6 +1,7 @@
 //! Finds out from the brokers what has happened after a delivery. It stores nothing.
 
 pub(super) mod delivery;
+pub(super) mod findings;
 mod verdict;
 
 use futures_util::future::join_all;
@@ -14,6 +15,8 @@ use crate::upstream::consumer_queries::{Answer, ConsumerQueries, QueueId, Stored
 
 const MAX_GROUPS: usize = 32;
 const DEAD_LETTER_PREFIX: &str = "%DLQ%";
+/// How much the clocks of two brokers may differ before a dead letter seems to precede its message.
+const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Where a delivery is, as far as the history and the brokers' indexes tell.
 struct Location {
@@ -21,13 +24,69 @@ struct Location {
     unique_key: Option<String>,
     position: Answer<Position>,
     /// If the index has the message, it would also have a later dead letter.
-    indexed: Answer<()>,
+    indexed: Answer<Found>,
 }
 
 /// A message in the index of one broker.
 struct Found {
     broker: String,
     copy: StoredCopy,
+}
+
+impl Found {
+    /// A message that is sent again keeps its unique key. The retries and the dead letter of the
+    /// earlier send say nothing about it.
+    fn precedes(&self, other: &Self) -> bool {
+        if self.broker == other.broker {
+            self.copy.log_offset < other.copy.log_offset
+        } else {
+            self.copy.stored_ms.saturating_add(MAX_CLOCK_SKEW_MS) < other.copy.stored_ms
+        }
+    }
+}
+
+/// A search for the latest message with a unique key.
+#[derive(Clone, Copy)]
+struct KeySearch<'a> {
+    queries: &'a ConsumerQueries,
+    topic: &'a str,
+    key: &'a str,
+    /// Leaves out the messages that precede this one.
+    since: Option<&'a Found>,
+}
+
+impl KeySearch<'_> {
+    async fn at(self, broker: &str) -> Answer<Option<Found>> {
+        let latest = self.queries.find(broker, self.topic, self.key).await?.pop();
+        let found = latest.map(|copy| Found { broker: broker.to_owned(), copy });
+        Ok(found.filter(|it| self.since.is_none_or(|since| !it.precedes(since))))
+    }
+
+    /// Asks the likeliest broker, and then the topic's other brokers. `None` needs all their answers.
+    async fn anywhere(self, likeliest: &str) -> Answer<Option<Found>> {
+        let mut failure = match self.at(likeliest).await {
+            Ok(Some(found)) => return Ok(Some(found)),
+            Ok(None) => None,
+            Err(why) => Some(why),
+        };
+        let mut others = self.queries.brokers_of(self.topic).await?;
+        others.remove(likeliest);
+        let mut lookups = Vec::new();
+        for broker in &others {
+            lookups.push(self.at(broker));
+        }
+        for answer in join_all(lookups).await {
+            match answer {
+                Ok(Some(found)) => return Ok(Some(found)),
+                Ok(None) => {}
+                Err(why) => failure = failure.or(Some(why)),
+            }
+        }
+        match failure {
+            Some(why) => Err(why),
+            None => Ok(None),
+        }
+    }
 }
 
 pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> DeliveryReport {
@@ -48,7 +107,10 @@ pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> De
     }
     let mut groups = match queries.groups(&location.broker, &delivery.topic).await {
         Ok(groups) => Vec::from_iter(groups),
-        Err(why) => return DeliveryReport { groups_unknown: Some(why), ..report },
+        Err(why) => {
+            report.groups_unknown = Some(why);
+            Vec::new()
+        }
     };
     report.more_groups = groups.len().saturating_sub(MAX_GROUPS);
     groups.truncate(MAX_GROUPS);
@@ -57,6 +119,7 @@ pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> De
         lookups.push(report_group(queries, delivery, &location, end_offset, group));
     }
     report.groups = join_all(lookups).await;
+    report.finding = findings::of_report(&report);
     report
 }
 
@@ -70,14 +133,13 @@ async fn locate(queries: &ConsumerQueries, delivery: &Delivery) -> Location {
     let mut why = WhyUnknown::from(UnknownCause::NoUniqueKey);
     for key in &delivery.unique_keys {
         match find_original(queries, delivery, key).await {
-            Ok(Some(Found { broker, copy })) => {
-                let indexed = Position { queue: copy.queue, offset: copy.offset };
-                let position = Ok(recorded.unwrap_or(indexed));
+            Ok(Some(found)) => {
+                let indexed = Position { queue: found.copy.queue, offset: found.copy.offset };
                 return Location {
-                    broker,
+                    broker: found.broker.clone(),
                     unique_key: Some(key.clone()),
-                    position,
-                    indexed: Ok(()),
+                    position: Ok(recorded.unwrap_or(indexed)),
+                    indexed: Ok(found),
                 };
             }
             Ok(None) => why = UnknownCause::NotIndexed.into(),
@@ -101,44 +163,14 @@ async fn find_original(
     key: &str,
 ) -> Answer<Option<Found>> {
     let (broker, topic) = (&delivery.broker, &delivery.topic);
-    if delivery.position.is_none() {
+    let Some(position) = delivery.position else {
         // A run may have gone to any broker of the topic.
-        return find_anywhere(queries, broker, topic, key).await;
-    }
-    let copy = queries.find(broker, topic, key).await?;
-    Ok(copy.map(|copy| Found { broker: broker.clone(), copy }))
-}
-
-/// Asks the likeliest broker, and then the topic's other brokers. `None` needs all their answers.
-async fn find_anywhere(
-    queries: &ConsumerQueries,
-    likeliest: &str,
-    topic: &str,
-    key: &str,
-) -> Answer<Option<Found>> {
-    let mut failure = match queries.find(likeliest, topic, key).await {
-        Ok(Some(copy)) => return Ok(Some(Found { broker: likeliest.to_owned(), copy })),
-        Ok(None) => None,
-        Err(why) => Some(why),
+        return KeySearch { queries, topic, key, since: None }.anywhere(broker).await;
     };
-    let mut others = queries.brokers_of(topic).await?;
-    others.remove(likeliest);
-    let mut lookups = Vec::new();
-    for broker in &others {
-        lookups.push(queries.find(broker, topic, key));
-    }
-    let answers = join_all(lookups).await;
-    for (broker, answer) in others.iter().zip(answers) {
-        match answer {
-            Ok(Some(copy)) => return Ok(Some(Found { broker: broker.clone(), copy })),
-            Ok(None) => {}
-            Err(why) => failure = failure.or(Some(why)),
-        }
-    }
-    match failure {
-        Some(why) => Err(why),
-        None => Ok(None),
-    }
+    let copies = queries.find(broker, topic, key).await?;
+    // In a static topic, the recorded position is not that of the stored message.
+    let copy = copies.iter().find(|it| (it.queue, it.offset) == position).or(copies.last());
+    Ok(copy.map(|&copy| Found { broker: broker.clone(), copy }))
 }
 
 async fn report_group(
@@ -162,16 +194,18 @@ async fn report_group(
     let mut retry = Ok(None);
     let mut dead_letter = Ok(None);
     if let Some(key) = &location.unique_key {
+        let retries =
+            KeySearch { queries, topic: &retry_topic, key, since: location.indexed.as_ref().ok() };
         // A send-back stays at the message's broker.
-        retry = queries.find(broker, &retry_topic, key).await;
+        retry = retries.at(broker).await.map(|found| found.map(|it| it.copy));
         // An orderly consumer sends its dead letters to any broker.
         let dead_letters = format!("{DEAD_LETTER_PREFIX}{group}");
-        let found = find_anywhere(queries, broker, &dead_letters, key).await;
+        let found = KeySearch { topic: &dead_letters, ..retries }.anywhere(broker).await;
         dead_letter = found.map(|found| found.map(|it| it.copy));
     }
     let facts = GroupFacts {
         position: location.position.clone(),
-        indexed: location.indexed.clone(),
+        indexed: location.indexed.as_ref().map(|_| ()).map_err(WhyUnknown::clone),
         tag: delivery.tag.clone(),
         end_offset,
         membership,
@@ -181,4 +215,26 @@ async fn report_group(
     };
     let next_retry_ms = delivery.waiting_retries.get(&retry_topic).copied();
     GroupReport { group, next_retry_ms, ..facts.judge() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_broker_orders_by_its_log_and_two_by_their_clocks() {
+        let found = |broker: &str, log_offset, stored_ms| Found {
+            broker: broker.to_owned(),
+            copy: StoredCopy { queue: 0, offset: 0, log_offset, stored_ms, retries: 0 },
+        };
+        let delivery = found("a", 500, 60_000);
+        for (dead_letter, expected) in [
+            (found("a", 400, 60_000), true),
+            (found("a", 600, 10_000), false),
+            (found("b", 600, 10_000), true),
+            (found("b", 400, 59_000), false),
+        ] {
+            assert_eq!(dead_letter.precedes(&delivery), expected, "{:?}", dead_letter.copy);
+        }
+    }
 }

@@ -22,6 +22,7 @@ pub(super) mod peers;
 pub(super) mod range_cancel;
 mod retry_fallback;
 pub(super) mod rows;
+pub(super) mod search;
 pub(super) mod selection;
 pub(super) mod selection_confirm;
 mod selection_cursor;

@@ -14,7 +14,7 @@ use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, group_export,
-    journal, messages, names, overrides, pauses, peers, range_cancel, rows, selection,
+    journal, messages, names, overrides, pauses, peers, range_cancel, rows, search, selection,
     selection_confirm, series, status, transactions, transfer, undo,
 };
 use super::route::{Route, openapi};
@@ -40,6 +40,7 @@ use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::rows::RowsQuery;
+use crate::api::search::{FindQuery, FindResult};
 use crate::api::selection::{
     CancelSelectionQuery, RescheduleSelectionQuery, SearchQuery, SelectionChanged, SelectionFound,
     SelectionQuery,
@@ -154,6 +155,13 @@ fn consumption_routes() -> Vec<Route> {
             .for_applications()
             .query::<ConsumptionQuery>()
             .returns_merged::<Consumption>(),
+        Route::new(Get, path::SEARCH, search::step)
+            .named("search", "find an id, key or name, or a part of one, one step at a time")
+            .extent(Extent::Names)
+            .for_applications()
+            .query::<FindQuery>()
+            .returns_merged::<FindResult>()
+            .slow(),
     ]
 }
 

@@ -65,6 +65,11 @@ impl Request {
         Self::new(Method::GET, path)
     }
 
+    /// The path and the query.
+    pub(crate) fn target(&self) -> &str {
+        &self.target
+    }
+
     /// Replaces the path, and removes the query.
     pub(crate) fn with_path(self, path: &str) -> Self {
         Self { target: path.to_owned(), ..self }

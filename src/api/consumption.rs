@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::is_default;
-use super::messages::Delivered;
+use super::messages::{Delivered, Finding};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -19,7 +19,7 @@ pub(crate) struct ConsumptionQuery {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Consumption {
-    /// A delivered message, or the delivered runs of a series, newest first. Up to five.
+    /// The latest delivery of a message, or the delivered runs of a series, newest first. Up to five.
     pub(crate) deliveries: Vec<DeliveryReport>,
     /// Further deliveries match, and were not looked up.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -48,6 +48,9 @@ pub(crate) struct DeliveryReport {
     pub(crate) more_groups: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) groups_unknown: Option<WhyUnknown>,
+    /// The worst that its groups show. Absent if none shows a problem.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<Finding>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

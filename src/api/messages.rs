@@ -151,6 +151,27 @@ pub(crate) struct Delivered {
     pub(crate) offset: Option<u64>,
 }
 
+/// The worst that has happened to a delivery, or to the recent runs of a series.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Finding {
+    pub(crate) kind: FindingKind,
+    /// The consumer groups to which it applies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) groups: Vec<String>,
+}
+
+/// The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum FindingKind {
+    DeadLetter,
+    ExpiredRun,
+    Failed,
+    NotPassed,
+    #[serde(other)]
+    Unknown,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Message {
@@ -172,6 +193,9 @@ pub(crate) struct Message {
     pub(crate) rescheduled_by: Option<Box<DescribedActor>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delivered: Option<Delivered>,
+    /// Only in the result of `/search`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) finding: Option<Box<Finding>>,
     /// How many times brokers have rejected the message.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) refusals: u32,
@@ -234,6 +258,14 @@ pub(crate) struct Message {
     pub(crate) place: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
+}
+
+impl Message {
+    /// The pause or the skip of a series that drops its occurrence at `due`.
+    pub(crate) fn skipped_by(&self) -> Option<&SeriesPause> {
+        let series = self.series.as_ref().filter(|_| self.state == MessageState::Pending)?;
+        series.paused.as_ref().filter(|_| series.next_delivery != self.due)
+    }
 }
 
 /// The result of a lookup, or one page of a list.

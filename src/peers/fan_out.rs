@@ -81,6 +81,10 @@ impl FanOut {
         Self { extent: Some(extent), ..self }
     }
 
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
     pub(crate) fn on_behalf_of(self, actor: Actor) -> Self {
         Self { actor, ..self }
     }

@@ -6,17 +6,20 @@
 mod responses;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use self::responses::CopyPage;
 pub(crate) use self::responses::{Answer, Membership, StoredCopy};
 use super::broker_metadata::BrokerRegistry;
 use super::client::Client;
 use crate::acl::Grant;
 use crate::api::consumption::{UnknownCause, WhyUnknown};
+use crate::clock::EpochMs;
 use crate::remoting::code::request::{
     GET_CONSUMER_CONNECTION_LIST, GET_MAX_OFFSET, PHYSICAL_QUEUE_FIELD, QUERY_CONSUMER_OFFSET,
     QUERY_MESSAGE, QUERY_TOPIC_CONSUME_BY_WHO,
@@ -28,6 +31,14 @@ use crate::util::slowdown::RequestTimeout;
 const MAX_CONCURRENT_REQUESTS: usize = 8;
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 const TOTAL_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(10);
+/// Enough for a message with 48 retries.
+const MAX_QUERIES_PER_KEY: usize = 16;
+/// How far a broker's clock may be ahead. The RocksDB index refuses a range of over seven days.
+const MAX_CLOCK_LEAD_MS: i64 = 60_000;
+/// The RocksDB index of 5.4.0 and later has the unique keys apart from the others. The field
+/// `_UNIQUE_KEY_QUERY` selects them too, but it raises the limit to 32 messages, which may not fit in
+/// a frame, and releases disagree on whether it is signed.
+const UNIQUE_KEY_INDEX: (&str, &str) = ("indexType", "U");
 
 /// The queries for one request to the admin API. They share one deadline.
 pub(crate) struct ConsumerQueries {
@@ -36,16 +47,18 @@ pub(crate) struct ConsumerQueries {
     connections: BTreeMap<String, OnceCell<Answer<Client>>>,
     requests: Semaphore,
     deadline: Instant,
+    now_ms: EpochMs,
 }
 
 impl ConsumerQueries {
-    pub(crate) fn new(brokers: Arc<BrokerRegistry>) -> Self {
+    pub(crate) fn new(brokers: Arc<BrokerRegistry>, now_ms: EpochMs) -> Self {
         let names = brokers.cluster.masters().into_keys();
         Self {
             connections: names.map(|name| (name, OnceCell::new())).collect(),
             brokers,
             requests: Semaphore::new(MAX_CONCURRENT_REQUESTS),
             deadline: Instant::now() + TOTAL_TIMEOUT.get(),
+            now_ms,
         }
     }
 
@@ -93,33 +106,54 @@ impl ConsumerQueries {
         responses::offset(&response).map_err(|why| about(broker, why))
     }
 
-    /// The latest message with this unique key. A broker serves this even for a write-only topic,
-    /// which a dead-letter topic is in older releases.
+    /// Messages with this unique key, in the order of their storing, up to the latest. A broker serves
+    /// this even for a write-only topic, which a dead-letter topic is in older releases.
     pub(crate) async fn find(
         &self,
         broker: &str,
         topic: &str,
         key: &str,
-    ) -> Answer<Option<StoredCopy>> {
-        let (limit, end) = (responses::MAX_MESSAGES.to_string(), i64::MAX.to_string());
+    ) -> Answer<Vec<StoredCopy>> {
+        let mut found = Vec::new();
+        let mut stored_ms = 0..=i64::MAX;
+        // Index files return the newest matches, but the RocksDB index returns the oldest.
+        for _ in 0..MAX_QUERIES_PER_KEY {
+            let CopyPage { copies, is_full } = self.query(broker, topic, key, stored_ms).await?;
+            found.extend(copies);
+            let Some(latest) = found.last().filter(|_| is_full) else { break };
+            let end_ms = self.now_ms.max(latest.stored_ms).saturating_add(MAX_CLOCK_LEAD_MS);
+            stored_ms = latest.stored_ms.saturating_add(1)..=end_ms;
+        }
+        let store = self.brokers.current_config(broker).and_then(|it| it.store);
+        if found.is_empty() && store.is_some_and(|it| !it.has_key_index) {
+            return Err(UnknownCause::NotIndexed.with(format!("{broker}: messageIndexEnable")));
+        }
+        Ok(found)
+    }
+
+    async fn query(
+        &self,
+        broker: &str,
+        topic: &str,
+        key: &str,
+        stored_ms: RangeInclusive<EpochMs>,
+    ) -> Answer<CopyPage> {
+        let limit = responses::MAX_MESSAGES.to_string();
+        let (begin, end) = (stored_ms.start().to_string(), stored_ms.end().to_string());
         let request = new_request(
             QUERY_MESSAGE,
             &[
                 ("topic", topic),
                 ("key", key),
                 ("maxNum", limit.as_str()),
-                ("beginTimestamp", "0"),
+                ("beginTimestamp", begin.as_str()),
                 ("endTimestamp", end.as_str()),
+                UNIQUE_KEY_INDEX,
             ],
         );
         let response = self.send(broker, request).await?;
-        let found = responses::latest_copy(&response, topic, key);
-        let found = found.map_err(|why| about(&format!("{topic} at {broker}"), why))?;
-        let store = self.brokers.current_config(broker).and_then(|it| it.store);
-        if found.is_none() && store.is_some_and(|it| !it.has_key_index) {
-            return Err(UnknownCause::NotIndexed.with(format!("{broker}: messageIndexEnable")));
-        }
-        Ok(found)
+        let page = responses::copies(&response, topic, key);
+        page.map_err(|why| about(&format!("{topic} at {broker}"), why))
     }
 
     /// The brokers that have the topic.

@@ -1,12 +1,13 @@
 //! The deliveries of a message: its own, or the runs of a series.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::api::messages::Message;
 use crate::dispatch::forward::occurrence_key_of;
 use crate::domain::runs::RunOutcome;
 use crate::intercept::hold::RETRY_KEY_INFIX;
-use crate::remoting::send::is_retry_topic;
+use crate::remoting::send::{RETRY_PREFIX, is_retry_topic};
 
 /// What the proxies know about one delivery.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -14,6 +15,7 @@ pub(crate) struct Delivery {
     pub(crate) id: String,
     pub(crate) topic: String,
     pub(crate) tag: Option<String>,
+    pub(crate) due_ms: Option<i64>,
     pub(crate) run_due_ms: Option<i64>,
     /// Without a position, it is only the likeliest broker.
     pub(crate) broker: String,
@@ -25,13 +27,44 @@ pub(crate) struct Delivery {
     pub(crate) waiting_retries: BTreeMap<String, i64>,
 }
 
+impl Delivery {
+    /// The consumer group, if this is a retry.
+    pub(super) fn retry_group(&self) -> Option<&str> {
+        self.topic.strip_prefix(RETRY_PREFIX)
+    }
+
+    /// Whether `other` delivers the same message: once more, or as one of its retries.
+    pub(super) fn is_same_message(&self, other: &Self) -> bool {
+        let Some(key) = self.unique_keys.first() else {
+            return (&self.id, self.due_ms) == (&other.id, other.due_ms);
+        };
+        let is_its_retry = self.retry_group().is_none() && other.retry_group().is_some();
+        other.unique_keys.first() == Some(key) && (self.topic == other.topic || is_its_retry)
+    }
+}
+
+/// The latest delivery of up to `limit` messages, newest first. The report on a message covers its
+/// retries, so a retry counts only without its original, and comes last.
+pub(crate) fn latest_deliveries(messages: &[Message], limit: usize) -> Vec<Delivery> {
+    let mut all = Vec::from_iter(messages.iter().flat_map(deliveries_of));
+    all.sort_by_key(|it| (it.retry_group().is_some(), Reverse(it.due_ms)));
+    let mut latest: Vec<Delivery> = Vec::new();
+    for delivery in all {
+        if latest.len() < limit && !latest.iter().any(|it| it.is_same_message(&delivery)) {
+            latest.push(delivery);
+        }
+    }
+    latest
+}
+
 /// Newest first.
-pub(crate) fn deliveries_of(message: &Message) -> Vec<Delivery> {
+pub(super) fn deliveries_of(message: &Message) -> Vec<Delivery> {
     let Some(topic) = &message.topic else { return Vec::new() };
     let common = Delivery {
         id: message.id.clone(),
         topic: topic.clone(),
         tag: message.tag.clone(),
+        due_ms: message.due_ms,
         broker: message.broker.clone().unwrap_or_default(),
         ..Delivery::default()
     };
@@ -50,7 +83,7 @@ pub(crate) fn deliveries_of(message: &Message) -> Vec<Delivery> {
         let is_listed = all.iter().any(|it: &Delivery| it.run_due_ms == run_due_ms);
         if described.run.outcome == RunOutcome::Delivered && !is_listed {
             let unique_keys = vec![described.unique_key.clone()];
-            all.push(Delivery { run_due_ms, unique_keys, ..common.clone() });
+            all.push(Delivery { due_ms: run_due_ms, run_due_ms, unique_keys, ..common.clone() });
         }
     }
     all
@@ -100,6 +133,24 @@ mod tests {
         assert_eq!(keys(&delivered("%RETRY%pay", "K-retry-2")), ["K"]);
         assert_eq!(keys(&delivered("Orders", "K-retry-2")), ["K-retry-2"]);
         assert!(keys(&delivered("Orders", "")).is_empty());
+    }
+
+    #[test]
+    fn a_message_counts_with_its_latest_delivery() {
+        let at = |due_ms, topic, key| Message { due_ms: Some(due_ms), ..delivered(topic, key) };
+        let messages = [
+            at(10, "Orders", "K"),
+            at(20, "%RETRY%pay", "K-retry-1"),
+            at(30, "Orders", "K"),
+            at(40, "%RETRY%pay", "L-retry-1"),
+            at(50, "%RETRY%pay", "L-retry-2"),
+            at(45, "%RETRY%sms", "L-retry-1"),
+        ];
+        let due_times = |limit| {
+            Vec::from_iter(latest_deliveries(&messages, limit).iter().filter_map(|it| it.due_ms))
+        };
+        assert_eq!(due_times(5), [30, 50, 45]);
+        assert_eq!(due_times(1), [30]);
     }
 
     #[test]

@@ -95,7 +95,8 @@ impl GroupFacts {
 mod tests {
     use super::*;
 
-    const COPY: StoredCopy = StoredCopy { queue: 0, offset: 0, stored_ms: 99, retries: 2 };
+    const COPY: StoredCopy =
+        StoredCopy { queue: 0, offset: 0, log_offset: 0, stored_ms: 99, retries: 2 };
 
     fn online(is_broadcasting: bool, tags: &[&str]) -> Membership {
         let tags = tags.iter().map(|it| (*it).to_owned()).collect();

@@ -115,6 +115,12 @@ impl ApiCall {
         self.is_forwarded
     }
 
+    /// The same caller's request to another route, which has this extent.
+    pub(super) fn nested(&self, request: Request, extent: Extent) -> Result<Self, Problem> {
+        let uri = request.target().parse::<Uri>().map_err(|err| Problem::of("the query", err))?;
+        Ok(Self { request, uri, peers: self.peers.clone().for_messages(extent), ..self.clone() })
+    }
+
     /// Returns an id for this request, and adds it to the request that is forwarded.
     pub(super) fn identify(&mut self) -> RequestId {
         let id = self.forwarded_id.unwrap_or_else(RequestId::random);

@@ -3,6 +3,7 @@
 pub(super) mod connection;
 mod consumers;
 mod expired;
+mod find;
 pub(crate) mod flags;
 mod host_settings;
 mod render;
@@ -20,6 +21,7 @@ use self::selection::SelectionCommand;
 use crate::api::client::{Request, Response};
 use crate::api::messages::{Message, Messages};
 use crate::api::problem::Problem;
+use crate::api::search::FindQuery;
 use crate::api::{Merged, path};
 use crate::cli::text::Text;
 use crate::clock::{Clock, SystemClock};
@@ -47,8 +49,8 @@ pub(crate) struct AdminCommand {
     pub(crate) is_lookup_by_id: bool,
     /// Tried after the fallbacks.
     id_in_topic: Option<Box<IdInTopic>>,
-    /// Also asks what has happened after the delivery of the message that it finds.
-    pub(crate) shows_consumers: bool,
+    /// Replaces the requests, unless the proxy has no route for it.
+    search: Option<FindQuery>,
     delivers_expired: bool,
     /// A lookup of the messages, and a delay from now that must not make any of them earlier.
     pub(crate) postponement: Option<Box<(Self, String)>>,
@@ -95,7 +97,7 @@ fn command<T: Render>(request: Request) -> AdminCommand {
         fallbacks: Vec::new(),
         is_lookup_by_id: false,
         id_in_topic: None,
-        shows_consumers: false,
+        search: None,
         delivers_expired: false,
         postponement: None,
         steps: None,
@@ -163,20 +165,22 @@ pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow:
     if let Some(steps) = &command.steps {
         return Ok(ExitCode::from(steps.run(proxy).await? as u8));
     }
+    if let Some(query) = &command.search
+        && let Some(exit) = Box::pin(find::run(proxy, query.clone())).await?
+    {
+        return Ok(ExitCode::from(exit as u8));
+    }
     if let Some(problem) = command.check_postponement(proxy).await? {
         return Ok(ExitCode::from(report(problem, false) as u8));
     }
     let response = command.send(proxy).await?;
-    let mut json: serde_json::Value = serde_json::from_slice(response.0.body())
+    let json: serde_json::Value = serde_json::from_slice(response.0.body())
         .context("the server is not a timer proxy")
         .with_context(|| proxy.no_response())?;
-    let (mut text, exit) = match (command.render)(&response, &command.request.method) {
+    let (text, exit) = match (command.render)(&response, &command.request.method) {
         Ok(rendered) => rendered,
         Err(problem) => (String::new(), report(problem, proxy.json)),
     };
-    if command.shows_consumers {
-        consumers::add(proxy, &response, &mut text, &mut json).await;
-    }
     print(proxy, &text, &json)?;
     Ok(ExitCode::from(exit as u8))
 }

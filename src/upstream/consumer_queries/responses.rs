@@ -36,8 +36,18 @@ pub(crate) enum Membership {
 pub(crate) struct StoredCopy {
     pub(crate) queue: i32,
     pub(crate) offset: u64,
+    pub(crate) log_offset: i64,
     pub(crate) stored_ms: i64,
     pub(crate) retries: u32,
+}
+
+/// The response to one query by key.
+#[derive(Debug, Default)]
+pub(super) struct CopyPage {
+    /// In the order in which the broker has stored them.
+    pub(super) copies: Vec<StoredCopy>,
+    /// The index may have further ones.
+    pub(super) is_full: bool,
 }
 
 pub(super) fn groups(response: &Command) -> Answer<BTreeSet<String>> {
@@ -89,13 +99,9 @@ pub(super) fn committed_offset(response: &Command) -> Answer<Option<u64>> {
 }
 
 /// The index compares only hashes, so a response can have other messages.
-pub(super) fn latest_copy(
-    response: &Command,
-    topic: &str,
-    key: &str,
-) -> Answer<Option<StoredCopy>> {
+pub(super) fn copies(response: &Command, topic: &str, key: &str) -> Answer<CopyPage> {
     if response.header.code == QUERY_NOT_FOUND {
-        return Ok(None);
+        return Ok(CopyPage::default());
     }
     check_success(response)?;
     let unreadable = || UnknownCause::Failed.with("the response has an unreadable message");
@@ -109,16 +115,21 @@ pub(super) fn latest_copy(
     messages.retain(|it| {
         it.topic == topic.as_bytes() && it.properties().get(name::UNIQ_KEY) == Some(key.as_bytes())
     });
-    match messages.iter().max_by_key(|it| it.log_offset) {
-        Some(latest) => Ok(Some(StoredCopy {
-            queue: latest.queue,
-            offset: u64::try_from(latest.queue_offset).map_err(|_| unreadable())?,
-            stored_ms: latest.stored_ms,
-            retries: u32::try_from(latest.reconsume_times).unwrap_or(0),
-        })),
-        None if is_full => Err(UnknownCause::Failed.with("other messages have the key's hash")),
-        None => Ok(None),
+    if is_full && messages.is_empty() {
+        return Err(UnknownCause::Failed.with("other messages have the key's hash"));
     }
+    messages.sort_by_key(|it| it.log_offset);
+    let mut copies = Vec::new();
+    for message in messages {
+        copies.push(StoredCopy {
+            queue: message.queue,
+            offset: u64::try_from(message.queue_offset).map_err(|_| unreadable())?,
+            log_offset: message.log_offset,
+            stored_ms: message.stored_ms,
+            retries: u32::try_from(message.reconsume_times).unwrap_or(0),
+        });
+    }
+    Ok(CopyPage { copies, is_full })
 }
 
 pub(super) fn route_brokers(response: &Command) -> Answer<BTreeSet<String>> {
@@ -201,7 +212,7 @@ mod tests {
     #[test]
     fn only_the_topic_and_the_unique_key_identify_a_copy() {
         let find = |response: Command| {
-            latest_copy(&response, "T", "K").map(|found| found.map(|it| it.offset))
+            copies(&response, "T", "K").map(|page| page.copies.last().map(|it| it.offset))
         };
         assert_eq!(
             find(with_messages(&[("T", "K", 2), ("T", "K", 1), ("T", "L", 3)])),
@@ -223,7 +234,7 @@ mod tests {
             assert_eq!(groups(&response).unwrap_err().cause, cause);
             assert_eq!(membership(&response, "T").unwrap_err().cause, cause);
             assert_eq!(committed_offset(&response).unwrap_err().cause, cause);
-            assert_eq!(latest_copy(&response, "T", "K").unwrap_err().cause, cause);
+            assert_eq!(copies(&response, "T", "K").unwrap_err().cause, cause);
         }
     }
 }

@@ -3,12 +3,15 @@
 use serde_json::{Value, json};
 
 use crate::child_guard::poll_until;
-use crate::cluster::exchange;
+use crate::cluster::{Cluster, StockOptions, exchange};
 use crate::driver::{Consumer, Send};
-use crate::harness::RECEIVE_TIMEOUT;
+use crate::harness::{Harness, RECEIVE_TIMEOUT};
 use crate::process::ProxyProcess;
 
 const UPDATE_CONSUMER_OFFSET: u16 = 15;
+const ROCKSDB_INDEX: &str =
+    "indexRocksDBEnable=true\nindexFileReadEnable=false\nindexFileWriteEnable=false\n";
+const SHORT_LEVELS: &str = "messageDelayLevel=1s 1s 1s 1s 1s 1s 1s 1s\n";
 
 /// The group's part of what `find` prints about the latest delivery, or null.
 fn report(proxy: &ProxyProcess, word: &str, group: &str) -> Value {
@@ -63,4 +66,24 @@ fn find_shows_each_group_of_a_message_and_of_a_run() {
         let unknown = report(&proxy, word, &broadcasting.group());
         assert_eq!(unknown["passedUnknown"]["cause"], "broadcasting", "{unknown}");
     }
+}
+
+/// That index returns the oldest matches, so the last retry is not in its first response.
+#[test]
+fn find_shows_the_dead_letter_and_the_last_retry_with_the_rocksdb_index() {
+    let mut options = StockOptions::new("5.5.1_broker");
+    options.settings += ROCKSDB_INDEX;
+    options.settings += SHORT_LEVELS;
+    let harness = Harness::new(Cluster::start_with(&options));
+    let (proxy, topic) = (harness.proxy(), harness.topic("Indexed", 1));
+    let options = json!({"maxRetries": 4});
+    let failing = Consumer::start_with(&harness.driver, &proxy.namesrv, &topic, &options);
+    let delayed = Send::new(&topic, "delayed").property("TIMER_DELAY_MS", 500);
+    let key = harness.producer(&proxy.namesrv).must_send(&delayed).uniq_key.unwrap();
+    failing.messages(5, RECEIVE_TIMEOUT);
+
+    let group = failing.group();
+    let is_dead = || Some(report(&proxy, &key, &group)).filter(|it| it["deadLetter"] == "yes");
+    let describe = || format!("a dead letter in {}", report(&proxy, &key, &group));
+    assert_eq!(poll_until(RECEIVE_TIMEOUT, describe, is_dead)["retries"], 4);
 }

@@ -96,6 +96,7 @@ readonly EXTENDED_INTEROP=(
     recipes_work_with_java_4_3_0
     recipes_work_with_java_5_3_3
     tls::tls_works_from_stock_clients
+    consumption::find_shows_the_dead_letter
     # They wait for the intervals of stock brokers and clients.
     disconnects::master_crash
     failover::dledger

@@ -92,7 +92,31 @@ fn a_name_without_a_topic_is_found_and_a_change_asks_for_the_topic() {
     host.expect("find timeout:7", 0, "pending");
     host.expect("cancel timeout:7", 64, "give the topic as well");
     host.expect("cancel --name no-such-name", 64, "--topic <TOPIC>");
-    host.expect("find timeout:8", 4, "never held");
+    host.expect(
+        "find timeout:8",
+        4,
+        "not found: no message that is held or in the history (up to 3d)",
+    );
+}
+
+#[test]
+fn find_goes_on_to_parts_of_keys_and_names_in_every_state() {
+    let host = Host::new();
+    let _proxy = host.start();
+    host.expect("send --topic Orders --delay 1h --name payment-timeout:4711", 0, "held");
+    host.expect("cancel --topic Orders --name payment-timeout:4711", 0, "never");
+    let found = host.expect("find 4711 --topic Orders", 4, "no exact match");
+    assert!(found.starts_with("payment-timeout:4711 in Orders: cancelled at "), "{found}");
+    host.expect("find 4711 --topic Orders --exact", 4, "not found");
+
+    host.expect("send --topic Orders --delay 1h --keys order-4711", 0, "held");
+    let found = host.expect("find 4711", 4, "the most urgent of 2 whose key or name contains");
+    assert!(found.starts_with("order-4711 in Orders: pending, due at "), "{found}");
+    let output = host.command("find 4711 --json").output().unwrap();
+    let error: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(error["status"] == 404 && error["messages"].is_null(), "{error}");
+    assert_eq!(error["similar"]["messages"].as_array().unwrap().len(), 2);
+    host.expect("find 4712", 4, "as its id, key or name, or in a key or name");
 }
 
 #[test]

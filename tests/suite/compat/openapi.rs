@@ -46,6 +46,8 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/timers/AC110000close", "", ""),
     ("get", "/api/v1/timers/nobody", "", ""),
     ("get", "/api/v1/consumption", "?id=AC110000close", ""),
+    ("get", "/api/v1/search", "?text=AC110001close", ""),
+    ("get", "/api/v1/search", "?text=order", ""),
     ("patch", "/api/v1/timers/AC110001close", "", r#"{"due": "5m"}"#),
     ("delete", "/api/v1/timers/AC110000close", "", ""),
     ("delete", "/api/v1/timers", "?topic=Orders&from=0&to=1h", ""),

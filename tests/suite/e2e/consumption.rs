@@ -1,5 +1,7 @@
 //! What has happened after a delivery: the consumer groups' offsets, retries and dead letters.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use rocketmq_timer_proxy::remoting::command::Command;
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::binary::discover_broker;
 use crate::support::bytes;
-use crate::support::child_guard::poll_until;
+use crate::support::child_guard::{now_ms, poll_until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::http::{Request, Response};
 use crate::support::model::{Config, ConsumerGroup, Fault, Model};
@@ -21,7 +23,25 @@ const SERIES: &str = "SCHEDULE_NAME\u{1}job\u{2}SCHEDULE_MODE\u{1}repeat\u{2}SCH
 
 /// Queue 0 has three messages.
 fn start_broker() -> Model {
-    let broker = Model::start(Config::default());
+    start_broker_with(Config::default())
+}
+
+/// No two messages have the same store time.
+fn start_broker_with_rocksdb_index() -> Model {
+    let last_ms = AtomicI64::new(0);
+    let clock = move || {
+        last_ms.fetch_max(now_ms(), Ordering::Relaxed);
+        last_ms.fetch_add(1, Ordering::Relaxed)
+    };
+    start_broker_with(Config {
+        has_rocksdb_index: true,
+        clock: Arc::new(clock),
+        ..Config::default()
+    })
+}
+
+fn start_broker_with(config: Config) -> Model {
+    let broker = Model::start(config);
     broker.add_topic(TOPIC);
     for _ in 0..3 {
         broker.append(TOPIC, |_| Vec::new());
@@ -162,6 +182,91 @@ async fn find_shows_that_a_run_has_failed() {
     }
     let run = found.stdout.lines().find(|line| line.starts_with("run ")).unwrap();
     assert!(run.contains(", consumers: DEAD LETTER (jobs), key "), "{found:?}");
+    assert!(conclusion(&proxy, "job").contains("; consumers: DEAD LETTER (jobs)"));
+
+    assert!(proxy.run(&["skip", TOPIC, "--name", "job"]).succeeded());
+    assert!(conclusion(&proxy, "job").starts_with("job in Orders: to be skipped, due at "));
+    assert!(proxy.run(&["list"]).stdout.contains("  to be skipped  "));
+}
+
+/// The first line that `find` prints.
+fn conclusion(proxy: &ProxyProcess, text: &str) -> String {
+    let found = proxy.run(&["find", text]);
+    assert!(found.succeeded(), "{found:?}");
+    found.stdout.lines().next().unwrap().to_owned()
+}
+
+fn await_deliveries(proxy: &ProxyProcess, count: usize) {
+    let is_done = || {
+        let delivered = get(proxy, "timers?state=delivered", None).json();
+        (delivered["messages"].as_array()?.len() == count).then_some(())
+    };
+    poll_until(TIMEOUT, || format!("{count} deliveries"), is_done);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_letter_counts_only_for_the_send_that_has_failed() {
+    let broker = start_broker_with_rocksdb_index();
+    let proxy = ProxyProcess::start(settings(&broker));
+    deliver(&proxy, None).await;
+    broker.set_group("pay", group(5));
+    let first = broker.records(TOPIC).remove(3);
+    // More than one response has, so the latest needs a further query.
+    let fail = || {
+        broker.store_copy("%RETRY%pay", &first);
+        broker.store_copy("%DLQ%pay", &first)
+    };
+    let latest = std::iter::repeat_with(fail).nth(4).unwrap();
+    assert_eq!(first_delivery(&proxy)["groups"][0]["deadLetterMs"], latest.stored_ms);
+    assert!(conclusion(&proxy, "K").ends_with("; consumers: DEAD LETTER (pay)"));
+
+    let again = "UNIQ_KEY\u{1}K\u{2}TIMER_DELAY_MS\u{1}200";
+    call(&proxy, send_v2(TOPIC, 0, again, "sent again")).await;
+    await_deliveries(&proxy, 2);
+    let handled = json!([
+        {"group": "pay", "passed": "yes", "committedOffset": 5, "lag": 0, "deadLetter": "no"},
+    ]);
+    assert_eq!(first_delivery(&proxy)["groups"], handled);
+    let found = proxy.run(&["find", "K"]).stdout;
+    assert!(!found.contains("DEAD LETTER") && !found.contains("FAILED"), "{found}");
+
+    fail();
+    assert!(conclusion(&proxy, "K").contains("DEAD LETTER (pay) (the most urgent of 2 matches)"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_has_failed_all_its_retries_is_a_dead_letter_by_key_and_by_id() {
+    let broker = start_broker_with_rocksdb_index();
+    let proxy = ProxyProcess::start(settings(&broker).flags(&["--retry-delays", "pay=1h"]));
+    broker.set_group("pay", ConsumerGroup { topic: "%RETRY%pay", ..group(2) });
+    broker.add_topic("%RETRY%pay");
+    // The proxy only relays the notification itself.
+    call(&proxy, send_v2(TOPIC, 0, "UNIQ_KEY\u{1}K\u{2}KEYS\u{1}notice-7", "x")).await;
+    let mut failed = broker.records(TOPIC).remove(3);
+    for count in 1..=2 {
+        let offset = failed.log_offset.to_string();
+        let fields = [
+            ("group", "pay"),
+            ("offset", &offset),
+            ("delayLevel", "0"),
+            ("maxReconsumeTimes", "16"),
+        ];
+        call(&proxy, Command::request(request::SEND_BACK, &fields, bytes(""))).await;
+        assert!(conclusion(&proxy, "K").contains("FAILED at least once (pay)"));
+        let waiting = get(&proxy, "timers?state=pending", None).json();
+        let id = waiting["messages"][0]["id"].as_str().unwrap();
+        assert!(proxy.run(&["reschedule", id, "--due", "0s"]).succeeded());
+        await_deliveries(&proxy, count);
+        failed = broker.records("%RETRY%pay").pop().unwrap();
+    }
+    broker.store_copy("%DLQ%pay", &failed);
+
+    for text in ["notice-7", "K"] {
+        let line = conclusion(&proxy, text);
+        assert!(line.contains("; consumers: DEAD LETTER (pay)"), "{text}: {line}");
+    }
+    let elsewhere = proxy.run(&["find", "notice-7", "--topic", TOPIC]).stdout;
+    assert!(elsewhere.contains("exact matches in other topics: %RETRY%pay"), "{elsewhere}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -204,4 +309,16 @@ async fn a_peer_answers_for_the_topics_of_the_token() {
     assert_eq!(get(&peer, "consumption?id=K", Some(bills)).status, 404);
     let too_long = format!("consumption?id={}", "K".repeat(1_025));
     assert_eq!(get(&peer, &too_long, Some(shop)).status, 400);
+
+    // Only an operator's search goes on to parts of keys, even with an operator's cursor.
+    let keyed = "UNIQ_KEY\u{1}L\u{2}KEYS\u{1}order-4711\u{2}TIMER_DELAY_SEC\u{1}3600";
+    call(&owner, send_v2(TOPIC, 0, keyed, "x")).await;
+    let search = "search?text=4711&topic=Orders";
+    let refused = get(&peer, search, Some(shop)).json();
+    assert_eq!((&refused["messages"], &refused["progress"]), (&json!([]), &Value::Null));
+    let first = get(&peer, search, Some(FULL_TOKEN)).json();
+    let next = format!("{search}&cursor={}", first["progress"]["cursor"].as_str().unwrap());
+    assert_eq!(get(&peer, &next, Some(FULL_TOKEN)).json()["messages"][0]["keys"], "order-4711");
+    assert_eq!(get(&peer, &next, Some(shop)).status, 403);
+    assert_eq!(get(&peer, &format!("{search}&cursor=x"), Some(FULL_TOKEN)).status, 400);
 }

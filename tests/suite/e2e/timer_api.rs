@@ -313,7 +313,7 @@ async fn cli_finds_cancels_and_reschedules() {
     for (args, code, expected) in [
         (&["find", "AC110007close"][..], 0, "state      pending\n"),
         (&["find", "order-7"], 0, "uniqueKey  AC110007close\n"),
-        (&["find", "order-9"], 4, "error: no such message is known"),
+        (&["find", "order-9"], 4, "not found: no message"),
         (
             &["list", "--topic", "Orders", "--limit", "1"],
             0,

@@ -148,6 +148,7 @@ impl Broker {
                 None => Packet::error(ERROR, "can not find message by the offset"),
             },
             request::SEND_BACK => self.send_back(request),
+            request::QUERY if self.config.has_rocksdb_index => self.query_rocksdb(request),
             request::QUERY => self.query(request),
             request::PULL if !self.topics.contains(request.get("topic")) => {
                 Packet::error(NO_TOPIC, "topic not exist")
@@ -396,6 +397,25 @@ impl Broker {
             Some(record) => Packet::new(OK, &[]).with_body(record.encode()),
             None => Packet::error(NOT_FOUND, "can not find message"),
         }
+    }
+
+    /// That index has the unique keys apart from the others, and returns the oldest matches.
+    fn query_rocksdb(&self, request: &Packet) -> Packet {
+        let number = |name| request.get(name).parse::<i64>().unwrap();
+        let is_unique =
+            request.get("indexType") == "U" || request.get("_UNIQUE_KEY_QUERY") == "true";
+        let stored_ms = number("beginTimestamp")..=number("endTimestamp");
+        let matches = self.log.iter().filter(|it| {
+            is_unique
+                && it.topic == request.get("topic")
+                && it.key() == request.get("key")
+                && stored_ms.contains(&it.stored_ms)
+        });
+        let body = Vec::from_iter(matches.take(number("maxNum") as usize).flat_map(Record::encode));
+        if body.is_empty() {
+            return Packet::error(NOT_FOUND, "can not find message");
+        }
+        Packet::new(OK, &[]).with_body(body)
     }
 
     fn record_at(&self, offset: &str) -> Option<&Record> {

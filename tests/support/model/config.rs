@@ -29,6 +29,8 @@ pub struct Config {
     pub clock: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// Whether the broker checks back on open half messages by itself.
     pub checks_back: bool,
+    /// Whether queries by key behave as with the RocksDB index of 5.4.0 and later.
+    pub has_rocksdb_index: bool,
     /// Whether [`Model::requests`](super::Model::requests) is available. Long runs would fill
     /// the memory.
     pub keeps_requests: bool,
@@ -44,6 +46,7 @@ impl Default for Config {
             broker_ip: Ipv4Addr::LOCALHOST,
             clock: Arc::new(now_ms),
             checks_back: true,
+            has_rocksdb_index: false,
             keeps_requests: false,
         }
     }

@@ -141,14 +141,18 @@ fn restrict_reschedule_selection(arg: Arg) -> Arg {
 pub(crate) enum AdminSubcommand {
     /// Look up a message by id, key or name and show its state.
     ///
-    /// Also finds delivered and cancelled messages, for as long as the proxy's --history.
-    /// For one delivered message, or the runs of a series, it shows each consumer group's progress
-    /// and dead letters.
+    /// The first line is the conclusion. It also finds completed messages, for as long as the proxy's
+    /// --history, and shows the consumer groups' progress and dead letters. If nothing matches exactly,
+    /// it searches for keys and names that contain the text. That prints its progress, and Ctrl-C stops
+    /// it.
     ///
-    /// Exit codes: 0 found, 1 failed, 4 not found.
+    /// Exit codes: 0 found, 1 failed, 4 no exact match.
     Find {
         #[command(flatten)]
         selector: SelectorArgs,
+        /// Do not search for parts of keys and names, which reads all messages and the history.
+        #[arg(long)]
+        exact: bool,
     },
     /// List or search held messages, by due time.
     ///

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
-use crate::api::messages::{MatchedBy, Message, Messages, Series};
+use crate::api::messages::{Finding, FindingKind, MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::series::{DescribedRun, SeriesPause, SeriesPauseSet, first_names};
@@ -57,8 +57,22 @@ fn nonzero<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
-fn state(message: &Message) -> Option<String> {
-    message.ended_as.map_or_else(|| json_name(message.state), json_name)
+pub(super) fn state(message: &Message) -> Option<String> {
+    match message.skipped_by() {
+        Some(pause) => cell(if pause.skip { "to be skipped" } else { "paused" }),
+        None => message.ended_as.map_or_else(|| json_name(message.state), json_name),
+    }
+}
+
+pub(super) fn finding(Finding { kind, groups }: &Finding) -> String {
+    let text = match kind {
+        FindingKind::DeadLetter => "DEAD LETTER",
+        FindingKind::ExpiredRun => "a run has EXPIRED",
+        FindingKind::Failed => "FAILED at least once",
+        FindingKind::NotPassed => "NOT PASSED",
+        FindingKind::Unknown => "unknown",
+    };
+    if groups.is_empty() { text.to_owned() } else { format!("{text} ({})", groups.join(", ")) }
 }
 
 fn last_reschedule(message: &Message) -> Option<String> {
@@ -180,6 +194,7 @@ impl Render for Messages {
             [
                 ("ID", Some(it.id)),
                 ("STATE", state(message)),
+                ("FINDING", it.finding.as_deref().map(finding)),
                 ("COMPLETED", it.ended.map(Text::date)),
                 ("DUE", it.due.map(Text::date)),
                 ("TOPIC", it.topic),

@@ -29,7 +29,7 @@ const DEFAULT_LIMIT: usize = 100;
 const SAMPLES: usize = 10;
 /// A change shows this many messages for each outcome, and counts the rest.
 const MAX_SHOWN: u64 = 100;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum SelectionCommand {

@@ -16,6 +16,7 @@ use crate::api::overrides::{
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::search::FindQuery;
 use crate::api::selection::{CancelSelectionQuery, SearchQuery, SelectionQuery, WithSelection};
 use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
@@ -31,7 +32,7 @@ use crate::remoting::message_id;
 impl AdminSubcommand {
     pub(crate) fn into_command(self) -> AdminCommand {
         match self {
-            Self::Find { selector } => selector.find(),
+            Self::Find { selector, exact } => selector.find(exact),
             Self::List { selection, state, limit, after } => {
                 list(selection.into(), ListQuery { state, limit, after })
             }
@@ -167,7 +168,21 @@ impl SelectorArgs {
         Some(Box::new(IdInTopic { id, topic, tag: self.tag.clone(), request }))
     }
 
-    fn find(self) -> AdminCommand {
+    fn find(self, exact: bool) -> AdminCommand {
+        let Self { id_or_key, name, topic, tag } = self.clone();
+        let query = FindQuery {
+            name: name.is_some().then_some(true),
+            text: name.or(id_or_key).unwrap_or_default(),
+            topic,
+            tag,
+            exact: exact.then_some(true),
+            cursor: None,
+        };
+        AdminCommand { search: Some(query), ..self.look_up() }
+    }
+
+    /// Finds what a change would concern.
+    fn look_up(self) -> AdminCommand {
         let readings = self.readings();
         let is_lookup_by_id = matches!(readings.first(), Some(Reading::Id(_)));
         let lookup = |reading: Reading| {
@@ -181,17 +196,12 @@ impl SelectorArgs {
         };
         let requests = readings.into_iter().map(lookup).collect();
         let id_in_topic = self.id_in_topic(Request::get);
-        AdminCommand {
-            is_lookup_by_id,
-            id_in_topic,
-            shows_consumers: true,
-            ..first_match::<Messages>(requests)
-        }
+        AdminCommand { is_lookup_by_id, id_in_topic, ..first_match::<Messages>(requests) }
     }
 
     fn reschedule(self, due: String, expect: Option<usize>) -> AdminCommand {
         let postponement =
-            due.starts_with('+').then(|| Box::new((self.clone().find(), due.clone())));
+            due.starts_with('+').then(|| Box::new((self.clone().look_up(), due.clone())));
         let body = Reschedule { due: Time::Text(due) };
         let patch = |path: &str| Request::new(Method::PATCH, path).json(&body);
         AdminCommand { postponement, ..self.change(patch, expect) }

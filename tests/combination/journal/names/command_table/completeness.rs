@@ -36,7 +36,7 @@ const NEUTRAL_FLAGS: [(&str, &str); 12] = [
     ("cancel", "tag expect from sent-from sent-to client contains no-backup"),
     ("evacuate", "ids"),
     ("export", "from to tag sent-from sent-to client contains series local resume"),
-    ("find", "tag"),
+    ("find", "tag exact"),
     ("forecast", "step from to"),
     (
         "import",
@@ -125,6 +125,22 @@ fn every_command_and_flag_has_a_row() {
         }
     }
     assert!(missing.is_empty(), "add these to table.txt, or list them as harmless: {missing:?}");
+}
+
+/// Otherwise a cell could record a refusal that the command has caused itself, by a further request.
+#[test]
+fn an_id_outside_the_topics_of_a_token_counts_as_unknown() {
+    let mut checked = 0;
+    for row in table::rows() {
+        let code = |column| row.cells.iter().find(|it| it.column == column).map(|it| it.code);
+        let is_only_by_id = row.text.contains("{id}") && !row.text.contains("{topic}");
+        if is_only_by_id && matches!(code(table::Column::AppToken), Some(0 | 200)) {
+            let unknown = code(table::Column::MisspelledName);
+            assert_eq!(code(table::Column::OtherAppToken), unknown, "{}", row.text);
+            checked += 1;
+        }
+    }
+    assert!(checked > 0, "no row selects only by id");
 }
 
 fn routes_of(requests: Vec<&'static str>) -> BTreeSet<String> {
