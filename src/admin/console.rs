@@ -22,6 +22,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "audit-sentences",
     "chart",
     "cluster",
+    "conclusion",
     "conditions",
     "consumption",
     "dialog",

@@ -11,6 +11,7 @@ mod overrides;
 mod parked;
 mod remedies;
 mod reverse_proxy;
+mod search;
 mod selection;
 mod series;
 mod translations;

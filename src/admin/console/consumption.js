@@ -1,7 +1,7 @@
 // What the consumer groups have done with a delivered message, or with the runs of a series.
 
-/** @import {DeliveryReport, GroupReport, Message, WhyUnknown} from "./types.js" */
-/** @import {Child, Column} from "./dom.js" */
+/** @import {DeliveryReport, Finding, GroupReport, Message, WhyUnknown} from "./types.js" */
+/** @import {Child, Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
 import { get } from "./api.js";
@@ -20,6 +20,15 @@ const CAUSES = {
   "beyond-queue": "The broker's queue ends before the message, which may be lost.",
   unreachable: "A broker or name server did not respond.",
   failed: "The query failed.",
+};
+
+/** The worst comes first. @type {Record<Finding["kind"], [Tone, Text]>} */
+const FINDINGS = {
+  "dead-letter": ["bad", "Dead letter"],
+  "expired-run": ["bad", "A run has expired"],
+  failed: ["warning", "Failed at least once"],
+  "not-passed": ["warning", "Has not passed it"],
+  unknown: ["neutral", "Unknown"],
 };
 
 /** @param {WhyUnknown | undefined} why @returns {Child[]} */
@@ -83,20 +92,18 @@ function deliveryParts(delivery) {
   return [time && html("h4", {}, t("Run of {time}", { time })), ...groupList(delivery)];
 }
 
-/** With the groups to which it applies. Nothing if no group shows a problem. @param {DeliveryReport} delivery */
-export function worstFinding({ groups, groupsUnknown }) {
-  /** @type {[Node, (group: GroupReport) => boolean][]} */
-  const worstFirst = [
-    [badge("bad", t("Dead letter")), (it) => it.deadLetter === "yes"],
-    [badge("warning", t("Failed at least once")), (it) => Boolean(it.retries ?? it.nextRetryMs)],
-    [badge("warning", t("Has not passed it")), (it) => it.passed === "no"],
-    [badge("neutral", t("Unknown")), (it) => [it.passed, it.deadLetter].includes("unknown") || !!it.retriesUnknown],
-  ];
-  for (const [finding, applies] of worstFirst) {
-    const names = groups.filter(applies).map((it) => it.group);
-    if (names.length > 0) return html("div", {}, finding, dim(names.join(", ")));
-  }
-  return groupsUnknown && badge("neutral", t("Unknown"));
+/** With the groups to which it applies. @param {Finding | undefined} finding */
+export function findingBadge(finding) {
+  if (!finding) return undefined;
+  const [tone, text] = FINDINGS[finding.kind] ?? FINDINGS.unknown;
+  const groups = html("span", { class: "dim" }, finding.groups?.join(", "));
+  return html("span", { class: "finding" }, badge(tone, t(text)), " ", groups);
+}
+
+/** Nothing if no group shows a problem. @param {DeliveryReport[]} deliveries */
+export function worstFinding(...deliveries) {
+  const findings = deliveries.flatMap((it) => it.finding ?? []);
+  return findingBadge(Object.keys(FINDINGS).flatMap((kind) => findings.filter((it) => it.kind === kind))[0]);
 }
 
 /**

@@ -7,14 +7,14 @@
 import { actorText, isShownByActor } from "./actors.js";
 import { request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
-import { consumptionSection } from "./consumption.js";
+import { consumptionSection, worstFinding } from "./consumption.js";
 import { openDialog } from "./dialog.js";
 import { definitions, dim, html, toolbar } from "./dom.js";
 import { expiredButton } from "./expired.js";
 import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
 import { t, translateParts } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
-import { isCompleted, messagePath, orEmpty, ruleText, stateBadge, stateText } from "./message-search.js";
+import { isCompleted, isSkipped, messagePath, orEmpty, ruleText, stateBadge, stateText } from "./message-search.js";
 import { describePause } from "./overrides.js";
 import { Panel, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
@@ -76,14 +76,13 @@ function timeline(message, log) {
     delivered &&
     t("{broker}, queue {queue}, offset {offset}", { ...delivered, offset: String(delivered.offset ?? "–") });
   const { paused, next = [], nextDelivery } = message.series ?? {};
-  const isSkipped = paused && Date.parse(nextDelivery ?? "") !== message.dueMs;
-  const afterPause = isSkipped && nextDelivery ? [nextDelivery] : [];
+  const afterPause = isSkipped(message) && nextDelivery ? [nextDelivery] : [];
   const later = paused ? afterPause : next;
   /** @type {[at: string | number | undefined, title: string, details?: string][]} */
   const events = [
     [message.accepted, t("Accepted"), message.client],
     [message.rescheduled, t("Rescheduled"), actorText(message.rescheduledBy)],
-    [message.dueMs, isSkipped ? t("To be skipped") : t("Due")],
+    [message.dueMs, isSkipped(message) ? t("To be skipped") : t("Due")],
     [message.expires, t("Expires")],
     ...later.map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
     [message.series?.until, t("End of the series")],
@@ -122,30 +121,33 @@ function contents({ properties }, body) {
 }
 
 /** @param {Message} message @param {Body | null} body @param {AuditEntry[] | null} log */
-const render = (message, body, log) => [
-  toolbar(stateBadge(message), ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
-  message.endedAs && endingNote(message.endedAs),
-  definitions([
-    [t("Topic"), message.topic],
-    [t("Name"), escapeName(message.name ?? "")],
-    [t("Repeats"), ruleText(message)],
-    [t("Pause"), message.series?.paused && describePause(message.series.paused)],
-    [t("Retry number"), String(message.retry ?? "")],
-    [t("Tag"), escapeName(message.tag ?? "")],
-    [t("Keys"), escapeName(message.keys ?? "")],
-    [t("Unique key"), escapeName(message.uniqueKey ?? "")],
-    [t("Id"), message.id],
-    [t("Broker"), message.broker],
-    [t("Queue"), message.queue?.toString()],
-    [t("Proxy"), formatProxy(message.proxy)],
-  ]),
-  message.keysTruncated && dim(t("The history has left out some keys or the tag, because of their length.")),
-  html("h3", {}, t("Timeline")),
-  timeline(message, log ?? []),
-  !log && dim(t("The audit log could not be read, so cancel and reschedule requests are missing.")),
-  consumptionSection(message),
-  ...contents(message, body),
-];
+function render(message, body, log) {
+  const finding = html("span");
+  return [
+    toolbar(stateBadge(message), finding, ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
+    message.endedAs && endingNote(message.endedAs),
+    definitions([
+      [t("Topic"), message.topic],
+      [t("Name"), escapeName(message.name ?? "")],
+      [t("Repeats"), ruleText(message)],
+      [t("Pause"), message.series?.paused && describePause(message.series.paused)],
+      [t("Retry number"), String(message.retry ?? "")],
+      [t("Tag"), escapeName(message.tag ?? "")],
+      [t("Keys"), escapeName(message.keys ?? "")],
+      [t("Unique key"), escapeName(message.uniqueKey ?? "")],
+      [t("Id"), message.id],
+      [t("Broker"), message.broker],
+      [t("Queue"), message.queue?.toString()],
+      [t("Proxy"), formatProxy(message.proxy)],
+    ]),
+    message.keysTruncated && dim(t("The history has left out some keys or the tag, because of their length.")),
+    html("h3", {}, t("Timeline")),
+    timeline(message, log ?? []),
+    !log && dim(t("The audit log could not be read, so cancel and reschedule requests are missing.")),
+    consumptionSection(message, (deliveries) => finding.replaceChildren(worstFinding(...deliveries) ?? "")),
+    ...contents(message, body),
+  ];
+}
 
 async function loadRequests() {
   const logs = await Promise.all([

@@ -1,14 +1,15 @@
 // Loads one page of the messages that match a filter.
 
-/** @import {Merged, Message, Messages, Page, ShownState} from "./types.js" */
+/** @import {FindResult, Message, Messages, Page, ShownState} from "./types.js" */
 /** @import {Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
+/** @import {Task} from "./progress.js" */
 
-import { ApiError, get, request } from "./api.js";
+import { ApiError, get } from "./api.js";
 import { badge } from "./dom.js";
-import { t } from "./i18n.js";
+import { messageCount, t } from "./i18n.js";
 import { combineMissing, missingProxies } from "./panel.js";
-import { criteriaOf } from "./selection.js";
+import { criteriaOf, runStep } from "./selection.js";
 import { parseTime } from "./time-input.js";
 
 /** @typedef {"topic" | "tag" | "from" | "to" | "sentFrom" | "sentTo" | "client" | "contains"} Criterion */
@@ -29,10 +30,6 @@ export const STATES = {
   moved: ["neutral", "Transferred"],
   ended: ["neutral", "Completed"],
 };
-/** A short id has 16 characters; full ids and recall handles have more. */
-const ID = /^[\w+/=-]{16,}$/;
-const NAME = /^[^\p{White_Space}\p{Cc}]+$/u;
-const MAX_NAME_BYTES = 128;
 /** Of a tag, and of the text that a name or key contains. */
 export const MAX_TEXT_BYTES = 255;
 const COMPLETED_STATES = ["delivered", "cancelled", "replaced", "expired", "moved", "ended"];
@@ -44,12 +41,15 @@ export function readFilter(query) {
   return { key, contains, topic, tag, state, client, from, to, sentFrom, sentTo, size, after };
 }
 
-/** @param {string} text */
-const isName = (text) => NAME.test(text) && new TextEncoder().encode(text).length <= MAX_NAME_BYTES;
+/** Whether a pause or a skip drops the pending occurrence of a series. @param {Message} message */
+export const isSkipped = ({ state, dueMs, series }) =>
+  state === "pending" && Boolean(series?.paused) && Date.parse(series?.nextDelivery ?? "") !== dueMs;
 
 /** @param {Message} message @returns {[Tone, Text]} */
-function appearance({ state, endedAs, series }) {
+function appearance(message) {
+  const { state, endedAs, series } = message;
   if (state === "pending" && series?.paused && !series.paused.skip) return ["warning", "Paused"];
+  if (isSkipped(message)) return ["warning", "To be skipped"];
   return STATES[endedAs ?? state];
 }
 
@@ -83,38 +83,21 @@ export async function orEmpty(lookup) {
   }
 }
 
-/** Lists a message once, even if both lookups have found it. @param {Messages} first @param {Messages} second @returns {Messages} */
-function union(first, second) {
-  const identity = (/** @type {Message} */ { id, accepted }) => `${id} ${accepted}`;
-  const known = new Set(first.messages.map(identity));
-  return {
-    ...combineMissing(first, second),
-    messages: [...first.messages, ...second.messages.filter((it) => !known.has(identity(it)))],
-    more: first.more || second.more,
-  };
-}
-
 /**
- * The text may be a key, an id or a name, so no lookup's failure hides another's result.
- * An empty result is complete only if every lookup is.
- * @param {Filter} filter @returns {Promise<Messages>}
+ * The proxy decides the steps, and each has the whole result. It has `progress` if the task was stopped.
+ * @param {Filter} filter @param {Task} task @returns {Promise<FindResult>}
  */
-async function lookUp({ key, topic }) {
-  /** @type {Messages} */
-  const nothing = { messages: [] };
-  const results = await Promise.allSettled([
-    orEmpty(get("timers", { key, topic })),
-    ID.test(key) ? orEmpty(request("GET", messagePath(key))) : nothing,
-    isName(key) ? orEmpty(get("timers", { name: key, topic })) : nothing,
-  ]);
-  const responses = results.map((it) => (it.status === "fulfilled" ? it.value : nothing));
-  const [byKey = nothing, byId = nothing, byName = nothing] = responses;
-  const found = [byKey, byId].find((it) => it.messages.length > 0);
-  if (byName.messages.length > 0) return union(found ?? byKey, byName);
-  if (found) return found;
-  const failure = results.find((it) => it.status === "rejected");
-  if (failure) throw failure.reason;
-  return { ...combineMissing(...responses), messages: [] };
+async function find({ key, topic }, task) {
+  let result = await get("search", { text: key, topic });
+  while (result.progress && !task.isStopped()) {
+    const { inHistory, percent, cursor } = result.progress;
+    const text = inHistory
+      ? "No exact match. Searching the history. Found so far: {messages}"
+      : "No exact match. Searching the held messages. Found so far: {messages}";
+    task.report(t(text, { messages: messageCount(result.messages.length) }), percent, 100);
+    result = await runStep(task, () => get("search", { text: key, topic, cursor }));
+  }
+  return result;
 }
 
 /** An unknown time is only in the unlimited range. @param {string} from @param {string} to @returns {(atMs: number) => boolean} */
@@ -151,19 +134,23 @@ function matcher(filter) {
   };
 }
 
-/** For a filter that needs no scan. @param {Filter} filter @returns {Promise<Page>} */
-export async function loadPage(filter) {
-  const { state, size, after } = filter;
-  if (!filter.key) return get("timers", { ...criteriaOf(filter), state, after, limit: size });
-  const found = await lookUp(filter);
+/** For a filter that has no key, and needs no scan. @param {Filter} filter @returns {Promise<Page>} */
+export const loadPage = (filter) =>
+  get("timers", { ...criteriaOf(filter), state: filter.state, after: filter.after, limit: filter.size });
+
+/** For a filter with a key. @param {Filter} filter @param {Task} task @returns {Promise<Page>} */
+export async function findPage(filter, task) {
+  const { size, after } = filter;
+  const found = await find(filter, task);
   const matches = found.messages.filter(matcher(filter)).sort((a, b) => (a.dueMs ?? 0) - (b.dueMs ?? 0));
   const start = Math.max(0, Number.parseInt(after) || 0);
   const end = start + Number(size);
   return {
-    ...combineMissing(/** @type {Merged} */ (found)),
+    ...found,
+    search: found,
+    isStopped: Boolean(found.progress),
     messages: matches.slice(start, end),
     next: end < matches.length ? String(end) : null,
-    more: found.more,
     matched: matches.length,
     hidden: found.messages.length - matches.length,
   };

@@ -5,6 +5,8 @@
 /** @import {Filter} from "./message-search.js" */
 
 import { access, get } from "./api.js";
+import { conclusion } from "./conclusion.js";
+import { findingBadge } from "./consumption.js";
 import { errorText } from "./dialog.js";
 import { button, dim, field, html, input, notice, searchForm, select, shortName, table } from "./dom.js";
 import { formatEditableTime, formatProxy, formatTime } from "./format.js";
@@ -24,7 +26,7 @@ import { Panel, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
 import { SelectionBar } from "./selection-bar.js";
-import { isSelectable, needsScan } from "./selection.js";
+import { needsScan } from "./selection.js";
 import { shorten } from "./text.js";
 import { parseTime } from "./time-input.js";
 
@@ -65,9 +67,9 @@ function readTime(element, isPast = false) {
 
 /** @param {Filter} filter */
 function filterForm(filter) {
-  const key = input("key", filter.key, { type: "search", placeholder: "order-4711", maxlength: MAX_KEY_LENGTH });
+  const key = input("key", filter.key, { type: "search", placeholder: "4711", maxlength: MAX_KEY_LENGTH });
   const topic = input("topic", filter.topic, { list: "topic-names" });
-  const contains = input("contains", filter.contains, { placeholder: "4711", maxlength: MAX_TEXT_BYTES });
+  const contains = input("contains", filter.contains, { placeholder: "promo-", maxlength: MAX_TEXT_BYTES });
   const tag = input("tag", filter.tag, { maxlength: MAX_TEXT_BYTES });
   const client = input("client", filter.client, { placeholder: "10.0.0.7" });
   const topicNames = html("datalist", { id: "topic-names" });
@@ -84,7 +86,7 @@ function filterForm(filter) {
     state.options[0]?.replaceChildren(key.value.trim() ? t("Any") : t("Any held"));
   };
   const fields = [
-    field(t("Key, name or id"), key),
+    field(t("Id, key or name, or a part"), key),
     field(t("Name or key contains"), contains),
     field(t("Topic"), topic),
     field(t("Tag"), tag),
@@ -173,6 +175,7 @@ function columns(filter, messages) {
     { label: t("Name"), isOptional: true, cell: (it) => it.name },
     { label: t("Topic"), cell: (it) => it.topic },
     { label: t("State"), cell: stateBadge },
+    { label: t("Finding"), kind: "text", isOptional: true, cell: (it) => findingBadge(it.finding) },
     { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
     { label: t("Completed"), kind: "time", isOptional: true, cell: (it) => formatTime(it.ended) },
     { label: t("Reason"), kind: "text", isOptional: true, cell: reason },
@@ -235,16 +238,6 @@ function emptyText(filter, page) {
   return filter.after ? t("No more messages.") : t("No message matches.");
 }
 
-/** A key that finds nothing may be part of one. @param {Filter} filter */
-function containsButton(filter) {
-  const contains = filter.key;
-  if (!contains || new TextEncoder().encode(contains).length > MAX_TEXT_BYTES) return null;
-  const wanted = { ...filter, key: "", contains, after: "" };
-  const target = isSelectable(wanted) || isCompleted(wanted.state) ? wanted : { ...wanted, state: "" };
-  const label = t("Search for names and keys that contain “{text}”", { text: shorten(contains, MAX_LABEL_LENGTH) });
-  return button(label, { class: "primary", "data-action": "contains" }, () => navigate(hrefOf(target)));
-}
-
 /** A scan covers only held messages. @param {Filter} filter */
 function completedButtons(filter) {
   // The range of a completed state is not one of due times.
@@ -259,8 +252,7 @@ function completedButtons(filter) {
 
 /** @param {Filter} filter @param {Page} page */
 const emptyPage = (filter, page) => [
-  dim(emptyText(filter, page)),
-  !page.hidden && containsButton(filter),
+  !page.search && dim(emptyText(filter, page)),
   needsScan(filter) && completedButtons(filter),
 ];
 
@@ -290,6 +282,7 @@ export function messagesView(query) {
     isStatic: true,
     load: () => bar.load(),
     render: (page) => [
+      ...(page.search ? conclusion(key, page.search) : []),
       page.warning && notice("warning", page.warning),
       listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
       ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : emptyPage(filter, page)),

@@ -7,16 +7,16 @@ import { changeButton } from "./api.js";
 import { errorText } from "./dialog.js";
 import { button, html } from "./dom.js";
 import { messageCount, t } from "./i18n.js";
-import { loadPage } from "./message-search.js";
+import { findPage, loadPage } from "./message-search.js";
 import { missingProxies } from "./panel.js";
 import { Progress } from "./progress.js";
 import { openCancelMatching } from "./selection-cancel.js";
 import { openExport } from "./selection-export.js";
 import { isSelectable, needsScan, search, selectionOf } from "./selection.js";
 
-/** @param {number} count @param {Merged & {more?: boolean}} response */
+/** @param {number} count @param {Merged & {more?: boolean, isStopped?: boolean}} response */
 function totalText(count, response) {
-  const isPartial = response.more || missingProxies(response) || response.lost?.length;
+  const isPartial = response.more || response.isStopped || missingProxies(response) || response.lost?.length;
   return t(isPartial ? "Total: at least {messages}" : "Total: {messages}", { messages: messageCount(count) });
 }
 
@@ -54,7 +54,7 @@ export class SelectionBar {
     };
     show("");
     if (needsScan(filter)) return this.#scan(show);
-    const page = await loadPage(filter);
+    const page = await (filter.key ? this.#progress.run((task) => findPage(filter, task)) : loadPage(filter));
     if (page.matched !== undefined) show(totalText(page.matched, page));
     else if (!page.next && !filter.after) show(totalText(page.messages.length, page));
     else if (isSelectable(filter)) this.#count(show);

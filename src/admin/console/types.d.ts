@@ -170,6 +170,11 @@ export interface Actor {
   token?: string;
 }
 
+export interface Finding {
+  kind: "dead-letter" | "expired-run" | "failed" | "not-passed" | "unknown";
+  groups?: string[];
+}
+
 export interface Message {
   id: string;
   state: MessageState;
@@ -179,6 +184,8 @@ export interface Message {
   rescheduled?: string;
   rescheduledBy?: Actor;
   delivered?: { broker: string; queue: number; offset?: number };
+  /** Only in the result of a search for a key. */
+  finding?: Finding;
   refusals?: number;
   why?: string;
   dueMs?: number;
@@ -242,6 +249,22 @@ export interface DeliveryReport {
   groups: GroupReport[];
   moreGroups?: number;
   groupsUnknown?: WhyUnknown;
+  finding?: Finding;
+}
+
+export interface FindResult extends Messages {
+  conclusion: {
+    exact: boolean;
+    /** An index in `messages`. */
+    worst?: number;
+    searched: "ids" | "whole" | "parts" | "incomplete";
+    history: string;
+    otherTopics?: string[];
+  };
+  consumption?: { more?: boolean };
+  consumptionError?: string;
+  /** Absent from the last step. */
+  progress?: { inHistory: boolean; percent: number; cursor: string };
 }
 
 export type Outcome = "never" | "moved" | "delivered" | "maybe" | "undecided";
@@ -276,6 +299,8 @@ export interface Page extends Messages {
   /** Matches of the key that the other fields exclude. */
   hidden?: number;
   isStopped?: boolean;
+  /** Only for a filter with a key: all matches, whatever the other fields say. */
+  search?: FindResult;
   warning?: string;
 }
 
@@ -328,6 +353,7 @@ export interface Responses {
   forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };
+  search: FindResult;
   selection: SearchStep;
   status: Status;
   timers: Messages;

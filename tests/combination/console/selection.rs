@@ -74,11 +74,8 @@ fn every_criterion_narrows_the_list_and_its_total() {
     page.type_into("[name=sentFrom]", &format!("1h{ENTER}"));
     page.wait_for_count("[name=sentFrom]:invalid", 1);
 
-    console.open("messages");
-    console.search("4711");
-    console.press("#messages", "contains");
+    console.open("messages?contains=4711");
     page.wait_for_text(ROWS, "订单-4711");
-    assert_eq!(page.run("return location.hash"), "#/messages?contains=4711");
 
     console.api("DELETE", "timers?topic=Bills&key=%E8%AE%A2%E5%8D%95-4711", "");
     page.reload();
