@@ -9,6 +9,7 @@ use hyper::StatusCode;
 
 use super::read_json;
 use crate::admin::handlers::extract::ApiCall;
+use crate::admin::handlers::overrides::unknown_topic;
 use crate::admin::handlers::{AdminServices, consumption, messages};
 use crate::api::client::Request;
 use crate::api::messages::{KeyQuery, Messages, NameQuery};
@@ -53,7 +54,11 @@ pub(super) async fn look_up(
         searched = Searched::Incomplete;
     }
     all.body.conclusion = Conclusion { exact, searched, ..Conclusion::default() };
-    if !exact && searched == Searched::Whole && query.topic.is_some() {
+    if !exact
+        && searched == Searched::Whole
+        && let Some(topic) = &query.topic
+    {
+        all.body.found.warning = unknown_topic(api, call, topic).await;
         all.body.conclusion.other_topics = other_topics(api, call, query).await;
     }
     Ok(all)

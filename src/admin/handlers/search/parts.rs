@@ -39,7 +39,7 @@ pub(super) struct PartSearch {
     /// What the first step has found out.
     conclusion: Conclusion,
     ids: Vec<String>,
-    /// What the steps have left out, and their warning. It has no messages.
+    /// What the steps have left out, and the first step's warning. It has no messages.
     notes: Merged<Messages>,
 }
 
@@ -68,7 +68,7 @@ fn selection_of(query: &FindQuery) -> SelectionQuery {
 impl PartSearch {
     pub(super) fn begin(api: &AdminServices, first: &Merged<FindResult>) -> Self {
         let mut notes = Merged::complete(Messages::default());
-        notes.add_missing(first.clone());
+        notes.body.warning = notes.add_missing(first.clone()).found.warning;
         Self {
             began_ms: api.timers.now_ms(),
             stage: Stage::Held(None),
@@ -138,8 +138,8 @@ impl PartSearch {
         let call = call.nested(request, Extent::AllMessages)?;
         let response = Box::pin(selection::search(State(Arc::clone(api)), call)).await?;
         let step: Merged<SelectionFound> = read_json(response).await?;
-        let SelectionFound { messages, progress, lost, warning, .. } = self.notes.add_missing(step);
-        self.add(Messages { messages, lost, warning, ..Messages::default() });
+        let SelectionFound { messages, progress, lost, .. } = self.notes.add_missing(step);
+        self.add(Messages { messages, lost, ..Messages::default() });
         if progress.cursor.is_none() {
             self.stage = Stage::History(0);
             return Ok(0);
@@ -189,7 +189,7 @@ impl PartSearch {
         notes.lost.dedup();
         notes.lost.truncate(MAX_PROBLEMS);
         // A topic that has a match is not mistyped.
-        notes.warning = page.warning.or(notes.warning.take()).filter(|_| self.ids.is_empty());
+        notes.warning = notes.warning.take().filter(|_| self.ids.is_empty());
     }
 
     async fn describe_matches(&mut self, api: &AdminServices, call: &ApiCall) -> Vec<Message> {
