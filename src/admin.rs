@@ -41,6 +41,7 @@ use self::handlers::{AdminServices, Api};
 use self::listener::AdminListener;
 use self::stats::Stats;
 use crate::api::path;
+use crate::api::problem::Problem;
 use crate::api::status::Live;
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::handshake::Handshake;
@@ -128,12 +129,18 @@ fn liveness(stuck: Duration) -> Response {
 }
 
 async fn ready(State(api): Api, headers: HeaderMap) -> Response {
-    let body = api.status.ready(api.auth.access.shows_settings(&headers));
+    let access = &api.auth.access;
+    let body = api.status.ready(access.shows_settings(&headers), &access.visible_topics(&headers));
     (health_status(body.ready), Json(body)).into_response()
 }
 
-async fn metrics(State(api): Api) -> Response {
+async fn metrics(State(api): Api, headers: HeaderMap) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    if api.auth.access.visible_topics(&headers).is_limited() {
+        let why = "the token file has a team, and the metrics concern all topics; send a read token \
+                   as Authorization: Bearer TOKEN";
+        return Problem::new(StatusCode::UNAUTHORIZED, why).into_response();
+    }
     let mut page = String::new();
     match encode(&mut page, api.status.metrics.registry()) {
         Ok(()) => ([(CONTENT_TYPE, OPEN_METRICS)], page).into_response(),
@@ -142,6 +149,10 @@ async fn metrics(State(api): Api) -> Response {
 }
 
 async fn stats(State(api): Api, headers: HeaderMap) -> Response {
+    if api.auth.access.visible_topics(&headers).is_limited() {
+        // Commands and peers recognize a proxy by this.
+        return Json(serde_json::json!({ "version": env!("CARGO_PKG_VERSION") })).into_response();
+    }
     let settings = api.auth.access.shows_settings(&headers).then_some(&api.status.settings);
     match Stats::read(&api.status.metrics, settings) {
         Ok(stats) => Json(stats).into_response(),

@@ -17,6 +17,7 @@ pub(crate) mod retry_delays;
 mod settings;
 pub mod times;
 pub mod tls;
+pub(crate) mod topic_scope;
 pub mod topics;
 pub mod units;
 

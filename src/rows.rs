@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use self::placement::PagePlacer;
 use self::rules::{RowRules, ValidRow};
 use crate::api::transfer::{ImportStatus, ImportedLine, ImportedLines};
+use crate::config::topic_scope::TopicScope;
 use crate::session::SessionShared;
 use crate::timers::export_format::ImportedMessage;
 use crate::transfer::{Importer, PeerCheck, TransferError};
@@ -46,6 +47,7 @@ pub(crate) struct RowPage {
     pub(crate) is_dry_run: bool,
     pub(crate) again: bool,
     pub(crate) peers: PeerCheck,
+    pub(crate) scope: TopicScope,
 }
 
 impl RowImporter {
@@ -74,10 +76,16 @@ impl RowImporter {
     }
 
     async fn run(&self, page: RowPage) -> Result<ImportedLines, TransferError> {
-        let RowPage { lines, caller, is_dry_run, again, peers } = page;
+        let RowPage { lines, caller, is_dry_run, again, peers, scope } = page;
         let (rules, now_ms) = (Arc::clone(&self.rules), self.sessions.parts.clock.wall_ms());
-        let check_all =
-            move || Vec::from_iter(lines.iter().map(|it| rules.check(it, now_ms, again)));
+        let topics = scope.clone();
+        let check = move |line: &Bytes| -> anyhow::Result<ValidRow> {
+            let row = rules.check(line, now_ms, again)?;
+            // Before any broker is asked about its topic.
+            topics.check(row.topic.as_bytes()).map_err(anyhow::Error::msg)?;
+            Ok(row)
+        };
+        let check_all = move || Vec::from_iter(lines.iter().map(check));
         let rows = run_in_background(check_all).await?;
 
         let topics = rows.iter().flatten().map(|row| row.topic.clone()).collect();
@@ -102,7 +110,7 @@ impl RowImporter {
         }
         if !messages.is_empty() {
             let imported =
-                Arc::clone(&self.importer).import_messages(messages, again, peers).await?;
+                Arc::clone(&self.importer).import_messages(messages, again, peers, scope).await?;
             for (position, result) in positions.into_iter().zip(imported) {
                 results[position] = result.into();
             }

@@ -57,7 +57,6 @@ pub(crate) use self::selection::{Action, Confirm, RangePreview, RecordCriteria, 
 pub(crate) use self::shift::Shift;
 pub(crate) use self::target::Target;
 pub(crate) use self::timer::{Timer, TimerState};
-pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::{TransactionLookup, TransactionSearch};
 pub(crate) use self::undecided::Undecided;
 use crate::acl::ProxyAccount;

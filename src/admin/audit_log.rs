@@ -100,8 +100,13 @@ impl AuditLogger {
         }
     }
 
-    /// Returns the most recent entries, newest first.
-    pub(crate) async fn recent(&self, kind: AuditKind, count: usize) -> io::Result<Vec<Entry>> {
+    /// Returns the most recent of the wanted entries, newest first.
+    pub(crate) async fn recent(
+        &self,
+        kind: AuditKind,
+        count: usize,
+        is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
+    ) -> io::Result<Vec<Entry>> {
         let files = Arc::clone(self.files(kind));
         let read = move || {
             let path = files.path.lock();
@@ -111,7 +116,8 @@ impl AuditLogger {
             text.push(b'\n');
             text.extend(read_tail(&path)?);
             let lines = text.split(|byte| *byte == b'\n').rev();
-            Ok(lines.filter_map(|line| serde_json::from_slice(line).ok()).take(count).collect())
+            let entries = lines.filter_map(|line| serde_json::from_slice::<Entry>(line).ok());
+            Ok(entries.filter(is_wanted).take(count).collect())
         };
         spawn_blocking(read).await.map_err(io::Error::other)?
     }
@@ -196,21 +202,24 @@ mod tests {
         audit.record(Operators, entry(0));
         for _ in 0..3 {
             audit.record(Applications, Entry { body: "x".repeat(5 << 20), ..entry(1) });
-            audit.recent(Applications, 0).await.unwrap();
+            audit.recent(Applications, 0, |_| true).await.unwrap();
         }
         assert!(dir.path().join("audit-applications.1.jsonl").exists());
-        assert_eq!(audit.recent(Operators, 5).await.unwrap(), [entry(0)]);
+        assert_eq!(audit.recent(Operators, 5, |_| true).await.unwrap(), [entry(0)]);
     }
 
     #[tokio::test]
     async fn returns_newest_entries_first_across_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
-        assert_eq!(audit.recent(Operators, 5).await.unwrap(), []);
+        assert_eq!(audit.recent(Operators, 5, |_| true).await.unwrap(), []);
         let file = dir.path().join("audit.jsonl");
         for number in 0..4 {
             if number == 2 {
-                assert_eq!(audit.recent(Operators, 2).await.unwrap(), [entry(1), entry(0)]);
+                assert_eq!(
+                    audit.recent(Operators, 2, |_| true).await.unwrap(),
+                    [entry(1), entry(0)]
+                );
                 // Fill the file, so that the next write rotates it.
                 let full =
                     [std::fs::read(&file).unwrap(), vec![b'\n'; MAX_FILE_BYTES as usize]].concat();
@@ -222,7 +231,7 @@ mod tests {
             }
             audit.record(Operators, entry(number));
         }
-        assert_eq!(audit.recent(Operators, 2).await.unwrap(), [entry(3), entry(2)]);
+        assert_eq!(audit.recent(Operators, 2, |_| true).await.unwrap(), [entry(3), entry(2)]);
         assert!(std::fs::metadata(&file).unwrap().len() < 1_000);
         assert!(std::fs::metadata(rotated_path(&file)).unwrap().len() == MAX_FILE_BYTES);
     }

@@ -5,9 +5,9 @@
 //! checked then, to keep out web pages in a local browser (DNS rebinding and cross-site request
 //! forgery).
 //!
-//! A proxy forwards an application token as `TOKEN topics=A,B`. A peer that would search fewer
-//! topics, or that knows no application tokens, rejects that, so the result is incomplete instead
-//! of wrong. The suffix can only reduce what a token allows.
+//! A proxy forwards an application's token as `TOKEN topics=A,B`, and a team's as `TOKEN team=A,B`.
+//! A peer that would search fewer topics, or that does not know the role, rejects that, so the
+//! result is incomplete instead of wrong. The suffix can only reduce what a token allows.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,6 +31,8 @@ use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
+use crate::config::topic_scope::TopicScope;
+use crate::config::topics::Pattern;
 use crate::net::fence::FenceToken;
 use crate::peers::claims::with_origin;
 use crate::peers::{Extent, SHORT_TIMEOUT};
@@ -41,15 +43,26 @@ use crate::util::slowdown::RequestTimeout;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The principal of every caller if there is no token file.
 const LOCAL: &str = "loopback";
-const TOPICS_SUFFIX: &str = " topics=";
+const APPLICATION_SUFFIX: &str = " topics=";
+const TEAM_SUFFIX: &str = " team=";
 /// A body of this size can name thousands of messages.
 const LARGE_BODY_BYTES: usize = 64 * 1024;
+
+/// Which tokens a route accepts. Each variant includes those above it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Callers {
+    Operators,
+    /// A team's request must have the parameter `topic`.
+    TeamsByTopic,
+    Teams,
+    Applications,
+}
 
 /// Who may call a route, and how its requests are run and logged.
 #[derive(Clone, Copy)]
 pub(super) struct RoutePolicy {
     pub(super) limits: BodyLimits,
-    pub(super) allows_applications: bool,
+    pub(super) callers: Callers,
     /// For callers other than applications.
     pub(super) audit_kind: AuditKind,
     /// Whether a fence aborts a running request, which could otherwise affect later messages.
@@ -66,7 +79,7 @@ pub(super) struct RoutePolicy {
 impl RoutePolicy {
     pub(super) const DEFAULT: Self = Self {
         limits: BodyLimits::DEFAULT,
-        allows_applications: false,
+        callers: Callers::Operators,
         audit_kind: AuditKind::Operators,
         is_fenced: false,
         is_gated: false,
@@ -132,6 +145,15 @@ impl AccessPolicy {
     /// For a route that needs no token: whether the caller may also see the settings.
     pub(super) fn shows_settings(&self, headers: &HeaderMap) -> bool {
         self.check(RoutePolicy::DEFAULT, &Method::GET, headers).is_ok()
+    }
+
+    /// For a route that needs no token: the topics that the caller may see. Once there are teams,
+    /// leaving the token out must not show more than a team's token does.
+    pub(super) fn visible_topics(&self, headers: &HeaderMap) -> TopicScope {
+        let Some(tokens) = self.tokens.as_ref().filter(|it| it.has_team()) else {
+            return TopicScope::All;
+        };
+        authenticate(tokens, headers).map_or_else(|_| TopicScope::none(), |(_, it)| it.scope())
     }
 
     /// Returns the principal's name and permission if the request is allowed.
@@ -244,7 +266,7 @@ pub(super) async fn authorize(
             response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
         let status = response.status().as_u16();
         // Applications make thousands of requests a second, also with an operator's token.
-        if route.audit_kind == AuditKind::Operators && !route.allows_applications {
+        if route.audit_kind == AuditKind::Operators && route.callers != Callers::Applications {
             // Fields are escaped, so a request cannot inject log lines.
             let (principal, body) = (&*principal, &audited);
             tracing::info!(principal, client, request, body, status, forwarded, "admin request");
@@ -272,32 +294,47 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 
 /// The caller's token in the form that peers get.
 pub(super) fn token_for_peers(request: &Parts) -> Option<String> {
-    let (token, _) = split_topics(bearer_token(&request.headers)?);
-    Some(match request.extensions.get() {
-        Some(Permission::Application(topics)) => [token, TOPICS_SUFFIX, &topics.join(",")].concat(),
-        _ => token.to_owned(),
-    })
+    let (token, _) = split_suffix(bearer_token(&request.headers)?);
+    let (suffix, topics) = match request.extensions.get() {
+        Some(Permission::Application(topics)) => (APPLICATION_SUFFIX, topics),
+        Some(Permission::Team(topics)) => (TEAM_SUFFIX, topics),
+        Some(Permission::Read | Permission::Full) | None => return Some(token.to_owned()),
+    };
+    let topics = Vec::from_iter(topics.iter().map(Pattern::as_str)).join(",");
+    Some([token, suffix, &topics].concat())
 }
 
-fn split_topics(given: &str) -> (&str, Option<&str>) {
-    given.split_once(TOPICS_SUFFIX).map_or((given, None), |(token, topics)| (token, Some(topics)))
+/// The token, and its suffix with the topics.
+fn split_suffix(given: &str) -> (&str, Option<(&'static str, &str)>) {
+    for suffix in [APPLICATION_SUFFIX, TEAM_SUFFIX] {
+        if let Some((token, topics)) = given.split_once(suffix) {
+            return (token, Some((suffix, topics)));
+        }
+    }
+    (given, None)
+}
+
+fn parse_suffix((suffix, topics): (&str, &str)) -> Result<Permission, Problem> {
+    let topics = parse_topics(topics).map_err(|why| Problem::of("Authorization", why))?;
+    Ok(if suffix == TEAM_SUFFIX {
+        Permission::Team(topics)
+    } else {
+        Permission::Application(topics)
+    })
 }
 
 fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permission), Problem> {
     let unauthorized = |why| Problem::new(StatusCode::UNAUTHORIZED, why);
-    let (token, topics) = bearer_token(headers).map(split_topics).ok_or_else(|| {
+    let (token, suffix) = bearer_token(headers).map(split_suffix).ok_or_else(|| {
         unauthorized("a token is required: send Authorization: Bearer TOKEN, or use --token-file")
     })?;
     let (principal, granted) = tokens.authenticate(token).ok_or_else(|| {
         unauthorized("invalid token: it is not in the proxy's --admin-token-file")
     })?;
-    let topics = topics.map(parse_topics).transpose();
-    let topics = topics.map_err(|why| Problem::of("Authorization", why))?;
-    let requested = topics.map(Permission::Application);
-    let is_granted = match (&granted, &requested) {
-        (_, Some(requested)) => granted.includes(requested),
-        (Permission::Application(_), None) => !headers.contains_key(header::PEER),
-        (Permission::Read | Permission::Full, None) => true,
+    let requested = suffix.map(parse_suffix).transpose()?;
+    let is_granted = match &requested {
+        Some(requested) => granted.includes(requested),
+        None => !granted.scope().is_limited() || !headers.contains_key(header::PEER),
     };
     if !is_granted {
         let why = format!(
@@ -319,7 +356,10 @@ fn check_permission(
         Permission::Read if is_change(method) => {
             "is read-only; changes require a token with \"full\" permission"
         }
-        Permission::Application(_) if !route.allows_applications => {
+        Permission::Team(_) if route.callers == Callers::Operators => {
+            "is limited to its topics; this request requires an operator's token"
+        }
+        Permission::Application(_) if route.callers != Callers::Applications => {
             "can only find, cancel and reschedule messages; this request requires an operator's token"
         }
         _ => return Ok(()),
@@ -420,6 +460,7 @@ mod tests {
             ("bearer 9b2d4e8c7a615f30", 200, 200),
             ("BEARER  9b2d4e8c7a615f30", 200, 200),
             ("Bearer 6f1c0a0e5d7b4f0f topics=Orders", 403, 403),
+            ("Bearer 9b2d4e8c7a615f30 team=Orders", 403, 403),
             ("Bearer 0000000000000000", 401, 401),
             ("Basic 9b2d4e8c7a615f30", 401, 401),
         ] {

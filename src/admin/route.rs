@@ -18,7 +18,7 @@ use utoipa::openapi::{
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use super::audit_log::AuditKind;
-use super::auth::{BodyLimits, RoutePolicy, authorize};
+use super::auth::{BodyLimits, Callers, RoutePolicy, authorize};
 use super::extent::{QueryTest, RouteExtent};
 use super::handlers::AdminServices;
 use crate::api::Merged;
@@ -158,9 +158,22 @@ impl Route {
         self
     }
 
-    /// Accepts application tokens. The handler must enforce the call's topic scope.
+    /// Accepts a team's token for a request whose parameter `topic` is one of the team's. The
+    /// handler must concern only that topic.
+    pub(super) fn for_teams_by_topic(mut self) -> Self {
+        self.policy.callers = Callers::TeamsByTopic;
+        self
+    }
+
+    /// Accepts a team's token. The handler must pass the call's scope to each query and change.
+    pub(super) fn for_teams(mut self) -> Self {
+        self.policy.callers = Callers::Teams;
+        self
+    }
+
+    /// Like [`Self::for_teams`], and also accepts an application's token.
     pub(super) fn for_applications(mut self) -> Self {
-        self.policy.allows_applications = true;
+        self.policy.callers = Callers::Applications;
         self
     }
 

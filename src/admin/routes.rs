@@ -1,5 +1,6 @@
 //! The route table of the admin API. The router, the index at `/` and the OpenAPI document are all
-//! built from it. Application tokens are rejected unless a route says otherwise.
+//! built from it. A route rejects the tokens of teams and applications unless it says how their
+//! topics limit it.
 
 use std::sync::Arc;
 
@@ -140,6 +141,7 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Get, path::PARKED, messages::parked)
             .named("listParked", "list parked messages")
+            .for_teams()
             .extent(Extent::Overview)
             .returns_merged::<Messages>()
             .slow(),
@@ -170,6 +172,7 @@ fn selection_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::SELECTION, selection::search)
             .named("searchSelection", "search, count or preview a selection, one step at a time")
+            .for_teams()
             .extent(Extent::AllMessages)
             .extent_if(is_topic_count, Extent::Overview)
             .query::<SelectionQuery>()
@@ -178,6 +181,7 @@ fn selection_routes() -> Vec<Route> {
             .slow(),
         Route::new(Delete, path::SELECTION, selection_confirm::cancel)
             .named("cancelSelection", "cancel a previewed selection, one step at a time")
+            .for_teams_by_topic()
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<CancelSelectionQuery>()
@@ -189,6 +193,7 @@ fn selection_routes() -> Vec<Route> {
                 "move a previewed selection by a duration, one step at a time",
             )
             .also_by_post(path::RESCHEDULE_SELECTION)
+            .for_teams_by_topic()
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<RescheduleSelectionQuery>()
@@ -221,6 +226,7 @@ fn peer_routes() -> Vec<Route> {
             .returns::<BulkResults>(),
         Route::new(Patch, path::COPIES, selection_confirm::reschedule_copies)
             .named("rescheduleCopies", "between proxies: move the copies of a selection's messages")
+            .for_teams_by_topic()
             .extent(Extent::Names)
             .query::<SelectionQuery>()
             .query::<RescheduleSelectionQuery>()
@@ -245,12 +251,14 @@ fn transfer_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::EXPORT, transfer::export)
             .named("exportMessages", "export a page of this proxy's messages")
+            .for_teams()
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
         Route::new(Get, path::GROUP_EXPORT, group_export::export)
             .named("exportGroupMessages", "export a page of the messages of all proxies")
+            .for_teams()
             .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<ExportQuery>()
@@ -258,6 +266,7 @@ fn transfer_routes() -> Vec<Route> {
             .slow(),
         Route::new(Post, path::IMPORT, transfer::import)
             .named("importMessages", "import messages, skipping duplicates")
+            .for_teams()
             .extent(Extent::AllMessages)
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
@@ -269,6 +278,7 @@ fn transfer_routes() -> Vec<Route> {
                 "importRows",
                 "import timers of another system, as sends at the time of its dump",
             )
+            .for_teams()
             .extent(Extent::AllMessages)
             .query::<RowsQuery>()
             .text_body(JSON_LINES)
@@ -289,10 +299,12 @@ fn transfer_routes() -> Vec<Route> {
             .limits(BodyLimits::MESSAGES),
         Route::new(Get, path::UNDO, undo::list)
             .named("listBackups", "the bulk cancels that have a backup")
+            .for_teams()
             .returns_merged::<SavedCancels>()
             .slow(),
         Route::new(Post, path::UNDO, undo::undo)
             .named("undoCancel", "restore one file of a bulk cancel at each proxy")
+            .for_teams()
             .query::<UndoQuery>()
             .returns_merged::<Undone>()
             .slow(),
@@ -339,16 +351,19 @@ fn expired_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::EXPIRED, expired::list)
             .named("listExpired", "the saved expired messages by topic")
+            .for_teams()
             .query::<ExpiredQuery>()
             .returns_merged::<ExpiredTopics>()
             .slow(),
         Route::new(Delete, path::EXPIRED, expired::discard)
             .named("discardExpired", "discard them, after a preview")
+            .for_teams()
             .query::<DiscardQuery>()
             .returns_merged::<ExpiredHandled>()
             .slow(),
         Route::new(Post, path::DELIVER_EXPIRED, expired::deliver)
             .named("deliverExpired", "deliver the saved expired messages")
+            .for_teams()
             .query::<ExpiredQuery>()
             .returns_merged::<ExpiredHandled>()
             .slow(),
@@ -359,18 +374,22 @@ fn status_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::STATUS, status::status)
             .named("getStatus", "counts, causes of lateness and remedies")
+            .for_teams()
             .extent(Extent::Overview)
             .returns_merged::<Status>(),
         Route::new(Get, path::TOPICS, status::topics)
             .named("listTopics", "backlog and overrides by topic")
+            .for_teams()
             .extent(Extent::Overview)
             .returns_merged::<Topics>(),
         Route::new(Get, path::BROKERS, status::brokers)
             .named("listBrokers", "backlog and failures by broker")
+            .for_teams()
             .extent(Extent::Overview)
             .returns_merged::<Brokers>(),
         Route::new(Get, path::FORECAST, status::forecast)
             .named("getForecast", "message counts by due time")
+            .for_teams()
             .extent(Extent::Overview)
             .query::<ForecastQuery>()
             .returns_merged::<Forecast>(),
@@ -386,9 +405,11 @@ fn status_routes() -> Vec<Route> {
             .public(),
         Route::new(Get, path::OBSERVED, status::observed)
             .named("listObserved", "sends recorded by --mode observe")
+            .for_teams()
             .returns_merged::<Observations>(),
         Route::new(Get, path::CHANGES, access::audit_log)
             .named("getAuditLog", "the audit log")
+            .for_teams()
             .query::<AuditQuery>()
             .returns_merged::<AuditLog>(),
         Route::new(Get, path::PEERS, peers::list)
@@ -418,45 +439,53 @@ fn override_routes() -> Vec<Route> {
     vec![
         Route::new(Put, path::PAUSES, pauses::pause)
             .named("pauseTopic", "pause a topic")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<PauseRequest>()
             .returns_merged::<PauseSet>(),
         Route::new(Delete, path::PAUSES, pauses::resume)
             .named("resumeTopic", "resume a topic")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<ResumeQuery>()
             .returns_merged::<Resumed>(),
         Route::new(Put, path::SERIES_PAUSES, series::pause)
             .named("pauseSeries", "pause a series, or skip its next occurrence")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<SeriesQuery>()
             .body::<SeriesPauseRequest>()
             .returns_merged::<SeriesPauseSet>(),
         Route::new(Delete, path::SERIES_PAUSES, series::resume)
             .named("resumeSeries", "resume a series")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<SeriesQuery>()
             .returns_merged::<SeriesPauseSet>(),
         Route::new(Put, path::RATES, overrides::set_limit)
             .named("setRateLimit", "set a topic's rate limit")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<RateRequest>()
             .returns_merged::<RateSet>(),
         Route::new(Delete, path::RATES, overrides::remove_limit)
             .named("removeRateLimit", "remove a topic's rate limit")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
         Route::new(Put, path::QUOTAS, overrides::set_quota)
             .named("setQuota", "set a topic's quota")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<QuotaRequest>()
             .returns_merged::<RateSet>(),
         Route::new(Delete, path::QUOTAS, overrides::remove_quota)
             .named("resetQuota", "return a topic's quota to --max-pending")
+            .for_teams_by_topic()
             .extent(Extent::Overview)
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
@@ -472,6 +501,7 @@ fn override_routes() -> Vec<Route> {
             .returns_merged::<RedirectSet>(),
         Route::new(Post, path::REDRIVE, overrides::redrive)
             .named("redriveParked", "retry parked messages")
+            .for_teams()
             .extent(Extent::Overview)
             .query::<OptionalTopicQuery>()
             .returns_merged::<Redriven>(),

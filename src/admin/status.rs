@@ -10,6 +10,7 @@ mod listing;
 mod missing_brokers;
 pub(super) mod overrides;
 mod send_conditions;
+mod team_view;
 mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use crate::api::status::{
 use crate::config::Settings;
 use crate::config::adoption::Mode;
 use crate::config::max_pending::with_takeovers;
+use crate::config::topic_scope::TopicScope;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::renames::MissingBrokers;
@@ -117,6 +119,13 @@ impl StatusService {
         Ok(overview)
     }
 
+    /// Has only the backlogs of these topics.
+    async fn overview_within(&self, scope: &TopicScope) -> Result<Overview, LookupError> {
+        let mut overview = self.overview().await?;
+        overview.backlogs.retain(|(topic, _), _| scope.contains(topic));
+        Ok(overview)
+    }
+
     /// Their new owner reports them.
     fn stale_messages(&self) -> impl Iterator<Item = (String, u64)> {
         self.journal.iter().flat_map(|journal| journal.stale_messages())
@@ -159,13 +168,15 @@ impl StatusService {
         timeout(TOPIC_LIST_TIMEOUT.get(), self.nameservers.topics()).await.ok()?
     }
 
-    pub(super) async fn topics(&self) -> Result<Topics, LookupError> {
+    pub(super) async fn topics(&self, scope: &TopicScope) -> Result<Topics, LookupError> {
         let overview = self.overview().await?;
-        Ok(Topics { topics: self.topic_rows(&self.counts()?, &overview) })
+        let mut topics = self.topic_rows(&self.counts()?, &overview);
+        topics.retain(|it| scope.contains(it.topic.as_bytes()));
+        Ok(Topics { topics })
     }
 
-    pub(super) async fn brokers(&self) -> Result<Brokers, LookupError> {
-        let overview = self.overview().await?;
+    pub(super) async fn brokers(&self, scope: &TopicScope) -> Result<Brokers, LookupError> {
+        let overview = self.overview_within(scope).await?;
         Ok(Brokers {
             brokers: diagnosis::brokers(
                 &self.cluster.masters(),
@@ -177,16 +188,23 @@ impl StatusService {
     }
 
     /// The caller fills in the summary.
-    pub(super) async fn status(&self) -> Result<Status, LookupError> {
+    pub(super) async fn status(&self, scope: &TopicScope) -> Result<Status, LookupError> {
         // First, so that roles and conditions show the results of all work that is not listed.
         let unfinished = self.unfinished().await;
         let overrides = overrides::of_proxy(&self.overrides.current(), self.timers.now_ms());
-        Ok(Status { unfinished, overrides, ..self.status_of(&self.overview().await?) })
+        let overview = self.overview_within(scope).await?;
+        let status = Status { unfinished, overrides, ..self.status_within(&overview, scope) };
+        if scope.is_limited() { self.team_view(status, scope).await } else { Ok(status) }
     }
 
     pub(super) fn status_of(&self, overview: &Overview) -> Status {
+        self.status_within(overview, &TopicScope::All)
+    }
+
+    fn status_within(&self, overview: &Overview, scope: &TopicScope) -> Status {
         let masters = self.cluster.masters();
-        let topics = self.topic_rows(&self.counts().unwrap_or_default(), overview);
+        let mut topics = self.topic_rows(&self.counts().unwrap_or_default(), overview);
+        topics.retain(|it| scope.contains(it.topic.as_bytes()));
         let mut closed = self.closed_brokers.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
@@ -201,7 +219,9 @@ impl StatusService {
             let missing = self.missing_brokers.borrow();
             missing_brokers::add_commands(&mut status.causes, &clusters, &overrides, &missing);
         }
-        if let Some(doubt) = &*self.timers.in_doubt.load() {
+        if !scope.is_limited()
+            && let Some(doubt) = &*self.timers.in_doubt.load()
+        {
             status.in_doubt = doubt.ids.len() as u64;
             let why = format!(
                 "in doubt: {} has not confirmed their transfer: {}",
@@ -217,7 +237,7 @@ impl StatusService {
                 },
             );
         }
-        let conditions = self.conditions(overview, &status.causes, &topics);
+        let conditions = self.conditions(overview, &status.causes, &topics, scope);
         let ready = self.ready_with(&conditions);
         let stale = self.stale_messages().map(|(_, count)| count).sum();
         Status {
@@ -250,12 +270,14 @@ impl StatusService {
     }
 
     /// `None` unless the proxy runs with `--mode observe`.
-    pub(super) fn observations(&self) -> Option<Observations> {
+    pub(super) fn observations(&self, scope: &TopicScope) -> Option<Observations> {
         if self.settings.adoption.mode != Mode::Observe {
             return None;
         }
         let (all, others) = self.observed.snapshot();
-        let observed = all.into_iter().map(|(kind, seen)| Observation {
+        let others = if scope.is_limited() { 0 } else { others };
+        let all = all.into_iter().filter(|(kind, _)| scope.contains(kind.topic.as_bytes()));
+        let observed = all.map(|(kind, seen)| Observation {
             client: kind.client,
             topic: kind.topic,
             would: kind.action,

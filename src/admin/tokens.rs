@@ -5,6 +5,7 @@
 //! dashboard read 6f1c0a0e5d7b4f0f
 //! operators full 9b2d4e8c7a615f30
 //! payments  app  c41e7a09d3b85f26 Orders,Refunds
+//! shipping  team 5e08b7d2a9c4f613 ship-*,%RETRY%ship-*
 //! ```
 
 use std::path::Path;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
+use crate::config::topic_scope::TopicScope;
 use crate::config::topics::Pattern;
 use crate::task::spawn_blocking;
 use crate::util::reload::{self, Reloadable, read_text};
@@ -24,9 +26,10 @@ const MAX_FILE_BYTES: u64 = 128 << 10;
 const MIN_TOKEN_LEN: usize = 16;
 /// How the tokens in the shipped deployment files begin, in any release.
 const EXAMPLE_PREFIXES: [&str; 2] = ["example-", "change-me"];
-/// The maximum number of topics per application token.
+/// The maximum number of topic patterns per token.
 const MAX_TOPICS: usize = 32;
-const SYNTAX: &str = "expected NAME read TOKEN, NAME full TOKEN or NAME app TOKEN TOPIC,TOPIC";
+const SYNTAX: &str = "expected NAME read TOKEN, NAME full TOKEN, NAME team TOKEN TOPIC,TOPIC or \
+                      NAME app TOKEN TOPIC,TOPIC";
 
 /// What a token allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +37,9 @@ pub(crate) enum Permission {
     Read,
     Full,
     /// To find, cancel and reschedule the messages of these topics.
-    Application(Arc<[String]>),
+    Application(Arc<[Pattern]>),
+    /// What `Full` allows within these topics, except to raise a quota.
+    Team(Arc<[Pattern]>),
 }
 
 impl Permission {
@@ -42,10 +47,18 @@ impl Permission {
     pub(crate) fn includes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Full, _) | (Self::Read, Self::Read) => true,
-            (Self::Application(own), Self::Application(topics)) => {
-                topics.iter().all(|topic| own.contains(topic))
+            (Self::Application(own) | Self::Team(own), Self::Application(topics))
+            | (Self::Team(own), Self::Team(topics)) => {
+                topics.iter().all(|topic| own.iter().any(|it| it.includes(topic)))
             }
-            (Self::Read | Self::Application(_), _) => false,
+            (Self::Read | Self::Application(_) | Self::Team(_), _) => false,
+        }
+    }
+
+    pub(super) fn scope(&self) -> TopicScope {
+        match self {
+            Self::Read | Self::Full => TopicScope::All,
+            Self::Application(topics) | Self::Team(topics) => TopicScope::Only(Arc::clone(topics)),
         }
     }
 }
@@ -97,6 +110,10 @@ impl Tokens {
         self.entries.load().iter().any(Token::is_example)
     }
 
+    pub(super) fn has_team(&self) -> bool {
+        self.entries.load().iter().any(|it| matches!(it.permission, Permission::Team(_)))
+    }
+
     pub(crate) fn all(&self) -> Arc<Vec<Token>> {
         self.entries.load()
     }
@@ -136,8 +153,12 @@ pub(crate) fn read_client_token(file: &Path) -> Result<String, Invalid> {
         [scheme, token] if scheme.eq_ignore_ascii_case("bearer") => token.to_owned(),
         _ => {
             let tokens = parse(&text).map_err(|Invalid(why)| invalid(&why))?;
-            let rank =
-                |it: &Token| [Permission::Full, Permission::Read].map(|p| it.permission != p);
+            let rank = |it: &Token| match it.permission {
+                Permission::Full => 0,
+                Permission::Read => 1,
+                Permission::Team(_) => 2,
+                Permission::Application(_) => 3,
+            };
             tokens.into_iter().min_by_key(rank).map(|it| it.secret).unwrap_or_default()
         }
     };
@@ -190,6 +211,7 @@ fn parse_line(line: &str) -> Result<Token, String> {
         "read" if rest.is_empty() => Permission::Read,
         "full" if rest.is_empty() => Permission::Full,
         "app" => Permission::Application(parse_topics(&rest.join(" "))?),
+        "team" => Permission::Team(parse_topics(&rest.join(" "))?),
         _ => return Err(SYNTAX.to_owned()),
     };
     if secret.len() < MIN_TOKEN_LEN {
@@ -205,19 +227,21 @@ fn without_quotes(secret: &str) -> &str {
 }
 
 /// Spaces do not separate topics, so that a comment without `#` cannot grant access.
-pub(super) fn parse_topics(list: &str) -> Result<Arc<[String]>, String> {
+pub(crate) fn parse_topics(list: &str) -> Result<Arc<[Pattern]>, String> {
     let names = list.split([',', '，']).map(|name| name.trim_matches([' ', '"', '\'']));
-    let topics: Arc<[String]> = names.filter(|it| !it.is_empty()).map(str::to_owned).collect();
-    if !(1..=MAX_TOPICS).contains(&topics.len()) {
-        return Err(format!("an app token must be followed by 1 to {MAX_TOPICS} topics"));
+    let names: Vec<_> = names.filter(|it| !it.is_empty()).collect();
+    if !(1..=MAX_TOPICS).contains(&names.len()) {
+        return Err(format!("a team or app token must be followed by 1 to {MAX_TOPICS} topics"));
     }
-    match topics.iter().position(|name| name.contains(['*', '?']) || Pattern::new(name).is_err()) {
-        Some(at) => Err(format!(
-            "topic {} is not a topic name; give exact names, separated by commas",
-            at + 1
-        )),
-        None => Ok(topics),
-    }
+    let parse = |(number, name): (usize, &str)| {
+        Pattern::new(name).map_err(|_| {
+            format!(
+                "topic {number} is not a topic name or a pattern such as orders-*; separate them \
+                 with commas"
+            )
+        })
+    };
+    (1..).zip(names).map(parse).collect()
 }
 
 #[cfg(test)]
@@ -257,16 +281,41 @@ mod tests {
         let permission = |topics| {
             parse_line(&format!("shop App c41e7a09d3b85f26 {topics}")).map(|it| it.permission)
         };
-        let expected = Permission::Application(["Orders".into(), "ns%Refunds".into()].into());
+        let expected = Permission::Application(
+            ["Orders", "ns%Refunds"].map(|it| Pattern::new(it).unwrap()).into(),
+        );
         for topics in ["Orders,ns%Refunds", "Orders, ns%Refunds, # Rides", "\"Orders，ns%Refunds\""]
         {
             assert_eq!(permission(topics), Ok(expected.clone()), "{topics}");
         }
-        for topics in ["", "# Orders", "*", "Orders not Rides"] {
+        for topics in ["", "# Orders", "Orders.*", "Orders not Rides"] {
             assert!(permission(topics).is_err(), "{topics}");
         }
         assert!(parse_topics(&"a,".repeat(MAX_TOPICS + 1)).is_err());
         assert!(parse_line("shop full c41e7a09d3b85f26 Orders").is_err());
+    }
+
+    #[test]
+    fn a_permission_includes_no_wider_pattern_or_role() {
+        let permission = |text: &str| {
+            let (role, topics) = text.split_once(' ').unwrap_or((text, ""));
+            parse_line(&format!("shop {role} c41e7a09d3b85f26 {topics}")).unwrap().permission
+        };
+        for (own, other, expected) in [
+            ("full", "team *", true),
+            ("team shop-*,Orders", "team Orders,shop-eu,shop-us-*,shop-?", true),
+            ("team shop-*", "app shop-*", true),
+            ("team shop-?", "team shop-?", true),
+            ("team shop-?", "team shop-*", false),
+            ("team shop-eu", "team shop-e?", false),
+            ("team shop-*", "team shop*", false),
+            ("team shop-*", "team Shop-eu", false),
+            ("app shop-*", "team shop-*", false),
+            ("team *", "read", false),
+            ("read", "team Orders", false),
+        ] {
+            assert_eq!(permission(own).includes(&permission(other)), expected, "{own}: {other}");
+        }
     }
 
     #[test]

@@ -60,7 +60,10 @@ pub(crate) struct Access {
     /// The name of the token, or `loopback` for a local request without a token.
     pub(crate) who: String,
     pub(crate) read_only: bool,
-    /// Only for an application token: the topics on which it can find, cancel and reschedule.
+    /// Only for the token of a team or an application: its topics and topic patterns.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) topics: Vec<String>,
+    /// The token is a team's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) team: bool,
 }

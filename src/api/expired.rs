@@ -7,6 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::status::merge_by;
 use super::{Merge, is_default};
+use crate::config::topic_scope::TopicScope;
 
 const MAX_REASONS: usize = 10;
 
@@ -52,14 +53,11 @@ pub(crate) struct ExpiredTopic {
 }
 
 impl ExpiredTopics {
-    /// The messages of one topic, or else all lines.
-    pub(crate) fn count(&self, topic: Option<&str>) -> u64 {
-        match topic {
-            Some(name) => {
-                self.topics.iter().find(|it| it.topic == name).map_or(0, |it| it.messages)
-            }
-            None => self.topics.iter().map(|it| it.messages).sum::<u64>() + self.unreadable,
-        }
+    /// Only the count for all topics includes the unreadable lines.
+    pub(crate) fn count(&self, topics: &TopicScope) -> u64 {
+        let selected = self.topics.iter().filter(|it| topics.contains(it.topic.as_bytes()));
+        let unreadable = if topics.is_limited() { 0 } else { self.unreadable };
+        selected.map(|it| it.messages).sum::<u64>() + unreadable
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct SavedCancel {
 }
 
 impl SavedCancels {
-    pub(crate) fn keep_latest(&mut self) {
+    fn keep_latest(&mut self) {
         self.cancels.sort_by(|a, b| b.at.cmp(&a.at));
         self.cancels.truncate(MAX_LISTED_CANCELS);
     }

@@ -20,7 +20,6 @@ use crate::admin::topic_sampler::TopicSampler;
 use crate::api::changes::Transferred;
 use crate::api::peers::Introduction;
 use crate::api::status::Condition;
-use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
@@ -118,7 +117,7 @@ impl App {
             Arc::clone(&context.services.overrides),
             Arc::clone(&context.services.peers),
             context.journal.clone(),
-            context.settings.adoption.mode == Mode::Observe,
+            &context.settings,
         ));
         self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
         importer

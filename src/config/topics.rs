@@ -23,8 +23,7 @@ pub struct Pattern {
 impl Pattern {
     /// Parses a pattern, which may contain only topic name characters and wildcards.
     pub fn new(text: &str) -> Result<Self, Invalid> {
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"%|-_*?".contains(&b);
-        if text.is_empty() || text.len() > MAX_TOPIC_LEN || !text.bytes().all(is_allowed) {
+        if !Self::is_valid(text) {
             return Err(Invalid(format!(
                 "{text:?} is not a valid topic pattern; use 1 to {MAX_TOPIC_LEN} letters, digits or the \
                  characters % | - _, with * for any text and ? for one character, as in orders-*"
@@ -32,6 +31,26 @@ impl Pattern {
         }
         let (glob, any_case) = (WildMatch::new(text), WildMatch::new_case_insensitive(text));
         Ok(Self { text: text.to_owned(), glob, any_case })
+    }
+
+    pub(super) fn is_valid(text: &str) -> bool {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"%|-_*?".contains(&b);
+        (1..=MAX_TOPIC_LEN).contains(&text.len()) && text.bytes().all(is_allowed)
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    pub(super) fn has_wildcard(&self) -> bool {
+        self.text.contains(['*', '?'])
+    }
+
+    /// Whether it certainly matches every topic that `other` matches.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        // Only a `*` matches the other's `*`, but a `?` would take it for one character.
+        let is_comparable = !self.text.contains('?') || !other.text.contains('*');
+        self.text == other.text || (is_comparable && self.glob.matches(&other.text))
     }
 
     /// Whether the entire topic name matches.

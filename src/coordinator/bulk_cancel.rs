@@ -8,8 +8,9 @@ use crate::api::changes::BulkResults;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::problem::Problem;
+use crate::config::topic_scope::TopicScope;
 use crate::domain::actor::Actor;
-use crate::timers::{Operation, TimerService, TopicScope};
+use crate::timers::{Operation, TimerService};
 
 /// As many lines as fit in one request.
 pub(crate) struct BulkCancel<'a> {

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::lane::{DeliveryStatus, Parked};
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::overrides::Overrides;
 use crate::overrides::store::Enforcer;
 use crate::store::{Due, LaneKey, Lsn};
@@ -92,12 +93,12 @@ impl Controls {
 
     /// Retries all parked messages and returns their number.
     pub async fn redrive(&self) -> usize {
-        self.redrive_topic(None).await
+        self.redrive_topics(TopicScope::All).await
     }
 
-    /// Like [`Controls::redrive`], optionally limited to one topic.
-    pub(crate) async fn redrive_topic(&self, topic: Option<Bytes>) -> usize {
-        self.request(|reply| DispatchCommand::Redrive(topic, reply)).await
+    /// Like [`Controls::redrive`], for these topics.
+    pub(crate) async fn redrive_topics(&self, topics: TopicScope) -> usize {
+        self.request(|reply| DispatchCommand::Redrive(topics, reply)).await
     }
 
     pub(crate) async fn overview(&self) -> Overview {
@@ -139,7 +140,7 @@ impl Enforcer for Controls {
 #[derive(Debug)]
 pub(super) enum DispatchCommand {
     Parked(oneshot::Sender<Vec<ParkedMessage>>),
-    Redrive(Option<Bytes>, oneshot::Sender<usize>),
+    Redrive(TopicScope, oneshot::Sender<usize>),
     Overview(oneshot::Sender<Overview>),
     DeliveryStatuses(Vec<Lsn>, oneshot::Sender<BTreeMap<Lsn, DeliveryStatus>>),
     InFlight(oneshot::Sender<Vec<Due>>),

@@ -47,6 +47,7 @@ use super::source::Source;
 use super::startup_gate::StartupGate;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
+use crate::config::topic_scope::TopicScope;
 use crate::metrics::Metrics;
 use crate::overrides::Overrides;
 use crate::shutdown::{Stage, Stopping};
@@ -457,7 +458,7 @@ impl<S: Source> Dispatcher<S> {
     fn on_wakeup(&mut self) {
         let now = self.parts.clock.monotonic();
         if self.redrive_at.take_if(|at| *at <= now).is_some() {
-            let messages = self.redrive(None);
+            let messages = self.redrive(&TopicScope::All);
             tracing::info!(messages, "hourly retry of parked messages started");
         }
         while let Some(id) = self.wakeups.pop_due(now) {

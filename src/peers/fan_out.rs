@@ -85,6 +85,10 @@ impl FanOut {
         Self { timeout, ..self }
     }
 
+    pub(crate) fn with_token(self, token: Option<String>) -> Self {
+        Self { token, ..self }
+    }
+
     pub(crate) fn on_behalf_of(self, actor: Actor) -> Self {
         Self { actor, ..self }
     }

@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use super::findings::Verdict::{self, Failed, Note, Passed, Warning};
 use super::findings::{Finding, REQUEST_TIMEOUT};
 use super::proxy_stats::ProxyStats;
-use crate::admin::tokens::{Permission, Token, Tokens};
+use crate::admin::tokens::{Permission, Token, Tokens, parse_topics};
 use crate::api::access::Access;
 use crate::api::client::{AdminClient, ClientError, ConnectionPool, Request, WrongServer};
 use crate::api::{header, path};
@@ -207,6 +207,9 @@ impl PeerCheck<'_> {
             Ok(Ok(Permission::Application(_))) => {
                 Some("this proxy's token is an app token there".to_owned())
             }
+            Ok(Ok(Permission::Team(_))) => {
+                Some("this proxy's token is a team token there".to_owned())
+            }
             Ok(Err(rejection)) => Some(format!("it rejects this proxy ({rejection})")),
             Err(err) => return add(Note, &format!("access is not checked: {err}")),
         };
@@ -218,9 +221,9 @@ impl PeerCheck<'_> {
         for Token { name, permission, secret } in tokens.iter() {
             let Ok(granted) = permission_at(&pool, client, Some(secret)).await else { return };
             if !granted.is_ok_and(|granted| granted.includes(permission)) {
-                // An application depends on its token, but an operator can use another one.
-                let is_for_application = matches!(permission, Permission::Application(_));
-                let verdict = if is_for_application { Failed } else { Warning };
+                // Others depend on their tokens, but an operator can use another one.
+                let is_operator = matches!(permission, Permission::Read | Permission::Full);
+                let verdict = if is_operator { Warning } else { Failed };
                 let problem = format!(
                     "it lacks the token {name}, or gives it fewer permissions; {SAME_TOKENS}"
                 );
@@ -253,7 +256,10 @@ async fn permission_at(
     match pool.send(client, &request, REQUEST_TIMEOUT).await?.json::<Access>() {
         Ok(access) if access.read_only => Ok(Ok(Permission::Read)),
         Ok(access) if access.topics.is_empty() => Ok(Ok(Permission::Full)),
-        Ok(access) => Ok(Ok(Permission::Application(access.topics.into()))),
+        Ok(access) => {
+            let role = if access.team { Permission::Team } else { Permission::Application };
+            Ok(parse_topics(&access.topics.join(",")).map(role))
+        }
         Err(problem)
             if matches!(problem.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) =>
         {

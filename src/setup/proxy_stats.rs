@@ -11,6 +11,8 @@ use crate::api::{header, path};
 /// A part of `/api/v1/stats`.
 #[derive(Deserialize)]
 pub(crate) struct ProxyStats {
+    /// With teams, it needs an operator's token.
+    #[serde(default)]
     pub(crate) pending: u64,
     /// Empty unless the proxy has accepted the token.
     #[serde(default)]

@@ -10,9 +10,9 @@ use super::change::UNSTORED_TIMEOUT;
 use super::resolve::{Operation, with_deadline};
 use super::target::{SearchScope, Target};
 use super::timer::Timer;
-use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, LineResult};
+use crate::config::topic_scope::TopicScope;
 use crate::domain::actor::Actor;
 use crate::store::{BulkQuery, Found, KeyQuery, LookupError, Mark, OnCorrupt};
 

@@ -13,7 +13,6 @@ use super::completeness::SendStage;
 use super::resolve::{Operation, with_deadline};
 use super::target::{SearchScope, Target};
 use super::timer::Timer;
-use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use super::{
     BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError,
@@ -21,6 +20,7 @@ use super::{
 };
 use crate::api::changes::{Changed, Results};
 use crate::api::messages::MatchedBy;
+use crate::config::topic_scope::TopicScope;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{

@@ -50,15 +50,15 @@ impl TimerService {
         selected: &mut [Timer],
         deadline: Instant,
     ) {
+        let topics = topics_for_claims(targets, selected);
         // The proxies that this standby responds for may have unjournaled messages.
         let recorded = OptionFuture::from(self.store.record_changes(&|| {
             // A record says "cancel" or gives a due time, so it cannot describe a shift.
             let targets = targets.iter().filter(|_| !matches!(operation, Operation::Shift(..)));
-            let requests = targets.filter_map(|it| Some(it.scope.restrict(it.request?)));
+            let requests = targets.filter_map(|it| Some(it.scope.restrict(it.request?, &topics)));
             let change = |request| KeyChange { request, new_due_ms: operation.new_due_ms() };
             requests.flatten().map(change).collect()
         }));
-        let topics = topics_for_claims(targets, selected);
         let check = async {
             self.check_after_lookup(targets).await;
             self.check_not_shared(targets, &topics).await;

@@ -9,7 +9,6 @@ mod selector;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -26,7 +25,10 @@ pub(crate) use self::saved::SavedMessages;
 pub(crate) use self::selector::SavedSelector;
 pub(super) use self::selector::{SavedKey, SavedMessage};
 use super::{TimerService, export_format};
+use crate::api::Merge;
+use crate::api::expired::ExpiredTopics;
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::disk::access;
 use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
@@ -40,7 +42,7 @@ pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
     /// Locked before the files.
     summaries: Arc<Mutex<SummaryCache>>,
-    unsent: Arc<AtomicU64>,
+    unsent: Arc<Mutex<ExpiredTopics>>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
 }
@@ -52,8 +54,8 @@ impl ExpiryService {
     }
 
     /// How many messages the files had at the last summary.
-    pub(crate) fn unsent_count(&self) -> u64 {
-        self.unsent.load(Ordering::Relaxed)
+    pub(crate) fn unsent_count(&self, topics: &TopicScope) -> u64 {
+        self.unsent.lock().count(topics)
     }
 
     /// Updates the index and the gauges periodically, because an operator may change files. Never
@@ -91,8 +93,10 @@ impl ExpiryService {
             let mut summaries = summaries.lock();
             let paths = saved.with_files(|it| list(&mut it.files))?;
             let all = summaries.summarize(paths);
-            let messages: u64 = all.iter().map(|it| it.contents.count(None)).sum();
-            unsent.store(messages, Ordering::Relaxed);
+            let mut contents = ExpiredTopics::default();
+            all.iter().for_each(|file| contents.merge(file.contents.clone()));
+            let messages = contents.count(&TopicScope::All);
+            *unsent.lock() = contents;
             metrics.unsent_messages.set(messages.try_into().unwrap_or(i64::MAX));
             metrics.files.set(all.len().try_into().unwrap_or(i64::MAX));
             Ok(all)
@@ -100,16 +104,16 @@ impl ExpiryService {
         spawn_blocking(summarize).await?
     }
 
-    /// Selects the lines of one topic, or all lines.
+    /// See [`select_lines`].
     pub(crate) async fn read(
         &self,
         file: &FileSummary,
-        topic: Option<&str>,
+        topics: &TopicScope,
     ) -> io::Result<Vec<SavedLine>> {
         let path = file.path.clone();
-        let topic = topic.map(str::to_owned);
+        let topics = topics.clone();
         // A cancel may have removed the last line, and with it the file.
-        let read = move || access::if_exists(select_lines(&path, topic.as_deref()));
+        let read = move || access::if_exists(select_lines(&path, &topics));
         Ok(spawn_blocking(read).await??.unwrap_or_default())
     }
 

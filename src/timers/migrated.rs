@@ -57,5 +57,9 @@ fn selector_hashes(target: &Target) -> Vec<u64> {
     let is_in_scope = target.topic.as_ref().is_none_or(|topic| target.scope.contains(topic));
     let Some(request) = target.request.filter(|_| is_in_scope) else { return Vec::new() };
     let requests = target.id.map(|id| KeyRequest::of_id(None, id)).into_iter().chain([request]);
-    requests.flat_map(|it| target.scope.restrict(it)).map(|it| it.selector_hash).collect()
+    // A marker has no topic to match a wildcard with. It reveals only the id of its message.
+    if !target.scope.has_only_names() {
+        return requests.map(|it| it.selector_hash).collect();
+    }
+    requests.flat_map(|it| it.within(target.scope.names())).map(|it| it.selector_hash).collect()
 }

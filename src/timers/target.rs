@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::timer::{Timer, TimerState};
-use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use crate::api::changes::{MessageResult, Outcome, Recall, Results};
 use crate::clock::{EpochMs, since_boot};
+use crate::config::topic_scope::TopicScope;
 use crate::domain::stamp::Stamp;
 use crate::remoting::message_id;
 use crate::store::{HistoryQuery, KeyRequest, Mark, Migrated, TimerId, key_hash, unique_key_hash};

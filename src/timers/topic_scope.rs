@@ -1,36 +1,26 @@
-//! The topics that a request may access. Messages of other topics are invisible to it.
+//! Applies the topics that a request may access to records, history and recorded changes.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashSet};
 
-use crate::store::KeyRequest;
-use crate::store::{Found, HistoryRecord};
+use bytes::Bytes;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum TopicScope {
-    #[default]
-    All,
-    Only(Arc<[String]>),
-}
+use crate::config::topic_scope::TopicScope;
+use crate::store::{Found, HistoryRecord, KeyRequest};
 
 impl TopicScope {
-    /// Converts `request` into requests that match only the topics in scope.
-    pub(super) fn restrict(&self, request: KeyRequest) -> Vec<KeyRequest> {
-        match self {
-            Self::All => vec![request],
-            Self::Only(topics) => request.within(topics),
+    /// Converts `request` into requests that match only the topics in scope. A request cannot have
+    /// a wildcard, so `matched`, the topics of the messages that were found, stand for those.
+    pub(super) fn restrict(
+        &self,
+        request: KeyRequest,
+        matched: &BTreeSet<Bytes>,
+    ) -> Vec<KeyRequest> {
+        if !self.is_limited() {
+            return vec![request];
         }
-    }
-
-    pub(crate) fn is_limited(&self) -> bool {
-        *self != Self::All
-    }
-
-    pub(crate) fn contains(&self, topic: &[u8]) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(topics) => topics.iter().any(|name| name.as_bytes() == topic),
-        }
+        let mut topics = BTreeSet::from_iter(self.names());
+        topics.extend(matched.iter().map(|it| &it[..]).filter(|it| self.contains(it)));
+        request.within(topics)
     }
 
     pub(super) fn has_record(&self, record: &Found) -> bool {

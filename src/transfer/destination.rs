@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::acl::Signer;
+use crate::config::topic_scope::TopicScope;
 use crate::overrides::{Overrides, default_target, suggest_redirect};
 use crate::remoting::send::SIGNATURE;
 use crate::store::Hold;
@@ -10,11 +11,13 @@ use crate::store::Hold;
 /// The number of brokers that an error lists.
 const MAX_LISTED: usize = 8;
 
-/// The brokers and redirects at the start of an import.
+/// The brokers, redirects and topics at the start of an import.
 pub(super) struct Destinations {
     /// The cluster of each master.
     pub(super) masters: BTreeMap<String, String>,
     pub(super) overrides: Overrides,
+    /// The topics of the caller. An operator may exceed their quotas, but a team may not.
+    pub(super) scope: TopicScope,
 }
 
 impl Destinations {

@@ -165,7 +165,7 @@ impl Evacuator {
         Handoff { intent, messages, .. }: &mut Handoff,
     ) -> Result<(), TransferError> {
         let ids: HashSet<_> = intent.ids.iter().collect();
-        let filter = Filter { topic: None, due_ms: intent.due_ms.clone() };
+        let filter = Filter { due_ms: intent.due_ms.clone(), ..Filter::default() };
         let mut after = None;
         loop {
             let scan = Scan::new(&filter, after, MAX_MESSAGES).with_bodies(true).with_urgency(true);

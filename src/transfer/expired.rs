@@ -20,6 +20,7 @@ use super::peer_check::PeerCheck;
 use crate::api::Merge;
 use crate::api::expired::{ExpiredHandled, ExpiredTopics};
 use crate::api::transfer::ImportOutcome;
+use crate::config::topic_scope::TopicScope;
 use crate::peers::Peers;
 use crate::store::Held;
 use crate::timers::export_format::{self, ImportedMessage};
@@ -49,28 +50,33 @@ impl ExpiredMessages {
         Self { expiry, importer, timers, peers, permit: Semaphore::new(1) }
     }
 
-    pub(crate) async fn list(&self, topic: Option<&str>) -> io::Result<ExpiredTopics> {
+    pub(crate) async fn list(&self, topics: &TopicScope) -> io::Result<ExpiredTopics> {
         let mut all = ExpiredTopics::default();
         for file in self.expiry.summarize().await? {
             all.merge(file.contents);
         }
-        if let Some(name) = topic {
-            all.topics.retain(|it| it.topic == name);
-        }
+        all.topics.retain(|it| topics.contains(it.topic.as_bytes()));
         Ok(all)
     }
 
     /// Must not be cancelled, because a rewrite would then outlast the permit.
-    pub(crate) async fn deliver(&self, topic: Option<&str>) -> io::Result<ExpiredHandled> {
+    /// The quotas apply if `caller`, the scope of the token, is limited.
+    pub(crate) async fn deliver(
+        &self,
+        topics: &TopicScope,
+        caller: &TopicScope,
+    ) -> io::Result<ExpiredHandled> {
         let deadline = Instant::now() + TIME_LIMIT;
         let _permit = self.permit.acquire().await;
         let mut handled = ExpiredHandled::default();
-        for file in self.closed_files(topic).await? {
+        for file in self.closed_files(topics).await? {
             if Instant::now() >= deadline {
                 handled.more = true;
-                handled.remaining += file.contents.count(topic);
-            } else if let Err(err) = self.deliver_file(&file, topic, deadline, &mut handled).await {
-                add_failure(&mut handled, &file, topic, &err);
+                handled.remaining += file.contents.count(topics);
+            } else if let Err(err) =
+                self.deliver_file(&file, topics, caller, deadline, &mut handled).await
+            {
+                add_failure(&mut handled, &file, topics, &err);
             }
         }
         self.expiry.summarize().await?;
@@ -81,47 +87,48 @@ impl ExpiredMessages {
     /// not be cancelled.
     pub(crate) async fn discard(
         &self,
-        topic: Option<&str>,
+        topics: &TopicScope,
         tokens: &str,
     ) -> io::Result<ExpiredHandled> {
         let _permit = self.permit.acquire().await;
-        let files = self.closed_files(topic).await?;
-        let (confirmed, others) = files.split_at(count_confirmed(&files, topic, tokens));
+        let files = self.closed_files(topics).await?;
+        let (confirmed, others) = files.split_at(count_confirmed(&files, topics, tokens));
         let mut handled = ExpiredHandled::default();
         for file in confirmed {
-            match self.discard_file(file, topic).await {
-                Ok(()) => handled.discarded += file.contents.count(topic),
-                Err(err) => add_failure(&mut handled, file, topic, &err),
+            match self.discard_file(file, topics).await {
+                Ok(()) => handled.discarded += file.contents.count(topics),
+                Err(err) => add_failure(&mut handled, file, topics, &err),
             }
         }
         if !others.is_empty() {
-            handled.remaining += others.iter().map(|it| it.contents.count(topic)).sum::<u64>();
-            handled.confirm = token_of(others, topic);
+            handled.remaining += others.iter().map(|it| it.contents.count(topics)).sum::<u64>();
+            handled.confirm = token_of(others, topics);
         }
         self.expiry.summarize().await?;
         Ok(handled)
     }
 
-    async fn closed_files(&self, topic: Option<&str>) -> io::Result<Vec<FileSummary>> {
+    async fn closed_files(&self, topics: &TopicScope) -> io::Result<Vec<FileSummary>> {
         let mut files = self.expiry.close_files().await?;
-        files.retain(|file| file.contents.count(topic) > 0);
+        files.retain(|file| file.contents.count(topics) > 0);
         Ok(files)
     }
 
     /// Fails for a file that cannot be read, because the preview has not counted its messages.
-    async fn discard_file(&self, file: &FileSummary, topic: Option<&str>) -> io::Result<()> {
-        let lines = self.expiry.read(file, topic).await?;
+    async fn discard_file(&self, file: &FileSummary, topics: &TopicScope) -> io::Result<()> {
+        let lines = self.expiry.read(file, topics).await?;
         self.expiry.remove(file, lines).await
     }
 
     async fn deliver_file(
         &self,
         file: &FileSummary,
-        topic: Option<&str>,
+        topics: &TopicScope,
+        caller: &TopicScope,
         deadline: Instant,
         handled: &mut ExpiredHandled,
     ) -> io::Result<()> {
-        let selected = self.expiry.read(file, topic).await?;
+        let selected = self.expiry.read(file, topics).await?;
         let mut done = Vec::new();
         let mut remaining = 0;
         for page in selected.chunks(PAGE_LINES) {
@@ -132,7 +139,7 @@ impl ExpiredMessages {
             }
             let (page, _restore) = self.expiry.begin_restore(file, page.to_vec()).await?;
             remaining += page.len();
-            match self.import(page.iter().map(|line| line.text.clone()).collect()).await {
+            match self.import(page.iter().map(|line| line.text.clone()).collect(), caller).await {
                 Ok(outcomes) => {
                     let imported = count_outcomes(page, outcomes, handled);
                     remaining -= imported.len();
@@ -149,13 +156,18 @@ impl ExpiredMessages {
     }
 
     /// One outcome for each line.
-    async fn import(&self, lines: Vec<Bytes>) -> Result<Vec<ImportOutcome>, TransferError> {
+    async fn import(
+        &self,
+        lines: Vec<Bytes>,
+        caller: &TopicScope,
+    ) -> Result<Vec<ImportOutcome>, TransferError> {
         let timers = Arc::clone(&self.timers);
         let (body, errors) = run_in_background(move || renew_all(&lines, &timers)).await?;
         // The line proves that no proxy has the new message, unless one says so.
         let source = ImportSource::File { again: true };
         let peers = PeerCheck { peers: self.peers.fan_out(), ignores_missing: true };
-        let results = Arc::clone(&self.importer).import(body, source, peers).await?;
+        let results =
+            Arc::clone(&self.importer).import(body, source, peers, caller.clone()).await?;
         let mut results = results.into_iter();
         let mut outcomes = Vec::with_capacity(errors.len());
         for error in errors {
@@ -197,10 +209,10 @@ fn count_outcomes(
 fn add_failure(
     handled: &mut ExpiredHandled,
     file: &FileSummary,
-    topic: Option<&str>,
+    topics: &TopicScope,
     err: &io::Error,
 ) {
-    handled.remaining += file.contents.count(topic);
+    handled.remaining += file.contents.count(topics);
     handled.add_reason(format!("cannot read or update {}: {err}", file.path.display()));
 }
 
@@ -234,10 +246,10 @@ fn renew(line: &[u8], timers: &TimerService) -> anyhow::Result<Vec<u8>> {
     Ok(renewed)
 }
 
-/// Identifies these closed files as they are now, and the topic.
-fn token_of(files: &[FileSummary], topic: Option<&str>) -> String {
+/// Identifies these closed files as they are now, and the topics.
+fn token_of(files: &[FileSummary], topics: &TopicScope) -> String {
     let mut hasher = Xxh3::new();
-    hasher.update(topic.unwrap_or_default().as_bytes());
+    hasher.update(format!("{topics:?}").as_bytes());
     for file in files {
         hasher.update(file.path.as_os_str().as_encoded_bytes());
         hasher.update(&file.len.to_le_bytes());
@@ -246,11 +258,11 @@ fn token_of(files: &[FileSummary], topic: Option<&str>) -> String {
 }
 
 /// How many of the oldest files one of the tokens covers. The other tokens are those of peers.
-fn count_confirmed(files: &[FileSummary], topic: Option<&str>, tokens: &str) -> usize {
+fn count_confirmed(files: &[FileSummary], topics: &TopicScope, tokens: &str) -> usize {
     for token in tokens.split(',') {
         let count = token.split_once('-').and_then(|(count, _)| count.parse::<usize>().ok());
         if let Some(previewed) = count.and_then(|count| files.get(..count))
-            && token_of(previewed, topic) == token
+            && token_of(previewed, topics) == token
         {
             return previewed.len();
         }

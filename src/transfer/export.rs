@@ -143,10 +143,10 @@ async fn select(
     let mut messages: BTreeMap<_, _> =
         listed.filter(|(place, _)| next.is_none_or(|next| *place <= next)).collect();
     replaced.retain(|(place, _)| !messages.contains_key(place));
-    let has_topic =
-        |held: &Held| filter.topic.as_ref().is_none_or(|it| *it == held.hold.lane.topic);
     let rescheduled = read_rescheduled(timers, replaced).await?;
-    messages.extend(rescheduled.into_iter().filter(|(_, held)| has_topic(held)));
+    messages.extend(
+        rescheduled.into_iter().filter(|(_, held)| filter.has_topic(&held.hold.lane.topic)),
+    );
     Ok(PageMessages { messages, next, losses: page.losses })
 }
 

@@ -1,6 +1,6 @@
 //! Imports messages from an export file or a handoff, skipping duplicates.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,10 @@ use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::{self, PeerCheck, PeerOutcomes};
 use super::{TransferError, cancel_records};
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome, ImportResult};
+use crate::config::Settings;
+use crate::config::adoption::Mode;
+use crate::config::max_pending::{MaxPending, with_takeovers};
+use crate::config::topic_scope::TopicScope;
 use crate::domain::actor::{Actor, Means};
 use crate::domain::import_kind::ImportKind;
 use crate::domain::unfinished::{Unfinished, Work};
@@ -53,6 +57,7 @@ pub(crate) struct Importer {
     journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
+    max_pending: MaxPending,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
     permit: Semaphore,
     in_flight: InFlight,
@@ -113,7 +118,7 @@ impl Importer {
         overrides: Arc<OverrideStore>,
         peers: Arc<Peers>,
         journal: Option<Arc<Journal>>,
-        observe_mode: bool,
+        settings: &Settings,
     ) -> Self {
         Self {
             timers: Arc::clone(&names.timers),
@@ -123,7 +128,8 @@ impl Importer {
             overrides,
             peers,
             journal,
-            observe_mode,
+            observe_mode: settings.adoption.mode == Mode::Observe,
+            max_pending: settings.max_pending.clone(),
             permit: Semaphore::new(1),
             in_flight: InFlight::default(),
             recovery: watch::Sender::new(None),
@@ -192,6 +198,7 @@ impl Importer {
         body: Bytes,
         source: ImportSource,
         peers: PeerCheck,
+        scope: TopicScope,
     ) -> Result<Vec<ImportResult>, TransferError> {
         self.check_can_hold()?;
         if memchr::memchr_iter(b'\n', &body).count() > MAX_IMPORT_LINES {
@@ -199,7 +206,7 @@ impl Importer {
         }
         let timers = Arc::clone(&self.timers);
         let page = run_in_background(move || parse(&body, source, &timers)).await?;
-        self.import_page(page, source, peers).await
+        self.import_page(page, source, peers, scope).await
     }
 
     /// Imports new messages like the lines of a file. One result for each, in order.
@@ -208,13 +215,14 @@ impl Importer {
         messages: Vec<ImportedMessage>,
         again: bool,
         peers: PeerCheck,
+        scope: TopicScope,
     ) -> Result<Vec<ImportResult>, TransferError> {
         self.check_can_hold()?;
         let mut page = Page::default();
         for message in messages {
             page.add(message);
         }
-        self.import_page(page, ImportSource::File { again }, peers).await
+        self.import_page(page, ImportSource::File { again }, peers, scope).await
     }
 
     pub(crate) fn check_can_hold(&self) -> Result<(), TransferError> {
@@ -236,7 +244,13 @@ impl Importer {
         Page { mut results, mut lines, .. }: Page,
         source: ImportSource,
         peers: PeerCheck,
+        scope: TopicScope,
     ) -> Result<Vec<ImportResult>, TransferError> {
+        lines.retain(|(position, message)| {
+            let Err(cause) = scope.check(&message.hold.lane.topic) else { return true };
+            results[*position].outcome = ImportOutcome::Refused(cause);
+            false
+        });
         // An evacuation begins with an empty import, and does not depend on the receipts.
         if source == (ImportSource::File { again: false }) && !results.is_empty() {
             self.await_recovery().await?;
@@ -247,7 +261,7 @@ impl Importer {
             self.sync().await?;
             // Duplicates in slots that are set aside cannot be found either.
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
-            let destinations = self.redirect(&mut lines);
+            let destinations = self.redirect(&mut lines, scope);
             let brokers = self.journaled_brokers(&lines, &destinations).await?;
             if !lines.is_empty()
                 && let Some(journal) = &self.journal
@@ -313,10 +327,11 @@ impl Importer {
     }
 
     /// Assigns the messages of missing brokers to the targets of their redirects.
-    fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
+    fn redirect(&self, lines: &mut [ImportLine], scope: TopicScope) -> Destinations {
         let destinations = Destinations {
             masters: self.brokers.cluster.master_clusters(),
             overrides: self.overrides.current(),
+            scope,
         };
         for (_, ImportedMessage { hold, .. }) in lines {
             if let Some(to) = destinations.replacement(&hold.lane.broker) {
@@ -458,6 +473,7 @@ impl Importer {
         }
         let (mut submitted, mut names) = (Vec::new(), PendingNames::default());
         let is_from_peer = source.is_peer(&self.peers);
+        let mut room = HashMap::new();
         for ((position, message), known) in lines.into_iter().zip(known) {
             let Known { outcome, reason, matches, name } = known;
             let ImportedMessage { kind, hold, given_key_hash, .. } = message;
@@ -474,6 +490,11 @@ impl Importer {
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
             } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
+                results[position].outcome = ImportOutcome::Refused(cause);
+            } else if destinations.scope.is_limited()
+                && !self.take_room(&mut room, &hold.lane.topic)
+            {
+                let cause = format!("topic {} has reached its quota", text(&hold.lane.topic));
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 if may_create_topic(&hold, is_from_peer) {
@@ -533,6 +554,18 @@ impl Importer {
         drop(new);
         withdrawals.extend(self.names.finish_interrupted(&known).await);
         positions.into_iter().zip(withdrawals).collect()
+    }
+
+    /// Whether the topic's quota allows one more message. `room` has what this page has left of it.
+    fn take_room(&self, room: &mut HashMap<Bytes, u64>, topic: &Bytes) -> bool {
+        let left = room.entry(topic.clone()).or_insert_with(|| {
+            let taken_over = self.journal.as_ref().map_or(0, |it| it.journals_taken_over());
+            let quota = self.overrides.quota(topic, &self.max_pending).unwrap_or(u64::MAX);
+            with_takeovers(quota, taken_over).saturating_sub(self.timers.store.pending_of(topic))
+        });
+        let has_room = *left > 0;
+        *left = left.saturating_sub(1);
+        has_room
     }
 
     /// A copy from an export file takes the due time of the original that it replaces.

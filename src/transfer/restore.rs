@@ -30,6 +30,7 @@ use crate::api::undo::{
 };
 use crate::api::{Merge, path};
 use crate::clock::millis;
+use crate::config::topic_scope::TopicScope;
 use crate::coordinator::Coordinator;
 use crate::journal::Journal;
 use crate::store::{MessageKey, TimerId};
@@ -59,9 +60,9 @@ impl Restorer {
     }
 
     /// The bulk cancels that have backups at this proxy.
-    pub(crate) async fn list(&self) -> Result<SavedCancels, TransferError> {
+    pub(crate) async fn list(&self, scope: TopicScope) -> Result<SavedCancels, TransferError> {
         let dir = self.timers.settings.backup_dir.clone();
-        read_backups(move || backups::list(&dir)).await
+        read_backups(move || backups::list(&dir, &scope)).await
     }
 
     /// Restores this proxy's file number `step` of a bulk cancel.
@@ -71,10 +72,11 @@ impl Restorer {
         step: usize,
         again: bool,
         peers: &PeerCheck,
+        scope: &TopicScope,
     ) -> Result<Undone, TransferError> {
-        let dir = self.timers.settings.backup_dir.clone();
-        let Some(mut reader) = read_backups(move || BackupReader::open(&dir, id, step)).await?
-        else {
+        let (dir, topics) = (self.timers.settings.backup_dir.clone(), scope.clone());
+        let open = move || BackupReader::open(&dir, id, step, &topics);
+        let Some(mut reader) = read_backups(open).await? else {
             return Ok(Undone::default());
         };
         let mut undone = Undone { files: 1, more: reader.has_next_file, ..Undone::default() };
@@ -84,7 +86,7 @@ impl Restorer {
                 return Ok(undone);
             }
             reader = returned;
-            for result in self.restore(lines, Goal::Undo, again, peers).await? {
+            for result in self.restore(lines, Goal::Undo, again, peers, scope).await? {
                 undone.add(ImportedLine::from(result));
             }
         }
@@ -97,13 +99,14 @@ impl Restorer {
         body: Bytes,
         again: bool,
         peers: &PeerCheck,
+        scope: &TopicScope,
     ) -> Result<Vec<ImportResult>, TransferError> {
         let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
         let lines = Vec::from_iter(lines.take(MAX_IMPORT_LINES + 1).map(|it| body.slice_ref(it)));
         if lines.len() > MAX_IMPORT_LINES {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
-        self.restore(lines, Goal::RestoreReplaced, again, peers).await
+        self.restore(lines, Goal::RestoreReplaced, again, peers, scope).await
     }
 
     /// What this proxy knows about the messages. Changes nothing.
@@ -125,10 +128,12 @@ impl Restorer {
         goal: Goal,
         again: bool,
         peers: &PeerCheck,
+        scope: &TopicScope,
     ) -> Result<Vec<ImportResult>, TransferError> {
         self.importer.check_can_hold()?;
-        let timers = Arc::clone(&self.timers);
-        let (mut results, messages) = run_in_background(move || parse(&lines, &timers)).await?;
+        let (timers, topics) = (Arc::clone(&self.timers), scope.clone());
+        let (mut results, messages) =
+            run_in_background(move || parse(&lines, &timers, &topics)).await?;
         let endings = self.find_endings_in_group(&messages, peers).await?;
         let now_ms = self.timers.now_ms();
         let judge = Judge { goal, again, now_ms, history_ms: millis(self.history) };
@@ -170,7 +175,9 @@ impl Restorer {
             return Ok(results);
         }
         let peers = PeerCheck { peers: peers.peers.clone(), ..*peers };
-        let imported = Arc::clone(&self.importer).import_messages(imports, again, peers).await?;
+        let imported = Arc::clone(&self.importer)
+            .import_messages(imports, again, peers, scope.clone())
+            .await?;
         for (at, result) in positions.into_iter().zip(imported) {
             results[at] = ImportResult { id: std::mem::take(&mut results[at].id), ..result };
         }
@@ -237,11 +244,19 @@ async fn read_backups<T: Send + 'static>(
 }
 
 /// A preliminary result for each line, and the valid messages with their positions.
-fn parse(lines: &[Bytes], timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
+fn parse(
+    lines: &[Bytes],
+    timers: &TimerService,
+    scope: &TopicScope,
+) -> (Vec<ImportResult>, Vec<Line>) {
     let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
     let (mut results, mut messages) = (Vec::new(), Vec::new());
     for (at, line) in lines.iter().enumerate() {
-        let (id, outcome) = match export_format::read(line, account, now_ms) {
+        let read = export_format::read(line, account, now_ms).and_then(|message| {
+            scope.check(&message.hold.lane.topic).map_err(anyhow::Error::msg)?;
+            Ok(message)
+        });
+        let (id, outcome) = match read {
             Ok(message) => {
                 let id = message.id.clone();
                 messages.push((at, message));

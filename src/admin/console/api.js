@@ -43,6 +43,12 @@ export function changeButton(label, action, onClick) {
   return button(label, { "data-action": action, disabled: !isAllowed, title }, onClick);
 }
 
+/** A button that a team cannot use either. @param {string} label @param {string} action @param {() => unknown} onClick */
+export function operatorButton(label, action, onClick) {
+  if (!access?.team) return changeButton(label, action, onClick);
+  return button(label, { "data-action": action, disabled: true, title: t("Ask the operator of the proxy.") }, onClick);
+}
+
 /** Leaves out empty values. @param {Query} query */
 export function queryString(query) {
   const text = String(new URLSearchParams(Object.entries(query).flatMap(([name, it]) => (it ? [[name, it]] : []))));

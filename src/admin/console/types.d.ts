@@ -11,8 +11,9 @@ export interface Merged {
 export interface Access {
   who: string;
   readOnly: boolean;
-  /** Only for an application token. */
+  /** Only for the token of a team or an application. */
   topics?: string[];
+  team?: boolean;
 }
 
 export interface Condition {

@@ -19,7 +19,11 @@ const MAX_TOKEN_BYTES: usize = 4_096;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<ExpiredTopics> {
     let topic = checked_topic(call.query::<ExpiredQuery>()?.topic)?;
-    let local = async { api.expired.list(topic.as_deref()).await.map_err(read_error) };
+    let (topics, is_limited) = (call.scope.narrow(topic), call.scope.is_limited());
+    let local = async {
+        let all = api.expired.list(&topics).await.map_err(read_error)?;
+        Ok(ExpiredTopics { unreadable: if is_limited { 0 } else { all.unreadable }, ..all })
+    };
     let mut all = run_everywhere(&mut call, local).await?;
     if all.body.topics.is_empty()
         && let Some(topic) = call.query::<ExpiredQuery>()?.topic
@@ -32,8 +36,9 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<ExpiredTop
 pub(crate) async fn deliver(State(api): Api, mut call: ApiCall) -> Reply<ExpiredHandled> {
     let topic = checked_topic(call.query::<ExpiredQuery>()?.topic)?;
     let expired = Arc::clone(&api.expired);
-    let selected = topic.clone();
-    let work = async move { expired.deliver(selected.as_deref()).await };
+    let caller = call.scope.clone();
+    let topics = caller.narrow(topic.as_ref());
+    let work = async move { expired.deliver(&topics, &caller).await };
     change(&api, &mut call, topic.as_deref(), work).await.map(Json)
 }
 
@@ -42,8 +47,8 @@ pub(crate) async fn discard(State(api): Api, mut call: ApiCall) -> Reply<Expired
     let topic = checked_topic(topic)?;
     let tokens = check_length("confirm", confirm.unwrap_or_default(), MAX_TOKEN_BYTES)?;
     let expired = Arc::clone(&api.expired);
-    let selected = topic.clone();
-    let work = async move { expired.discard(selected.as_deref(), &tokens).await };
+    let topics = call.scope.narrow(topic.as_ref());
+    let work = async move { expired.discard(&topics, &tokens).await };
     let all = change(&api, &mut call, topic.as_deref(), work).await?;
     let is_preview =
         all.body.discarded == 0 && all.body.reasons.is_empty() && !all.body.confirm.is_empty();

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::actor::{actor_of, is_from_verified_peer};
 use super::{AdminServices, Reply};
-use crate::admin::auth::{NoTokenFile, Principal, RoutePolicy, token_for_peers};
+use crate::admin::auth::{Callers, NoTokenFile, Principal, RoutePolicy, token_for_peers};
 use crate::admin::tokens::Permission;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
@@ -21,16 +21,16 @@ use crate::api::selection::SelectionQuery;
 use crate::api::{Merge, NoQuery, header};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
+use crate::config::topic_scope::TopicScope;
 use crate::domain::actor::Actor;
 use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, Responses, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place, RequestId};
-use crate::timers::TopicScope;
 use crate::util::deadline::Deadline;
 use crate::util::text_file;
 
 /// An incoming request, with the context needed to forward it to the peers. Extracting it fails if
-/// the request has a query and its route declares none.
+/// the request has a query and its route declares none, or if it names a topic outside its scope.
 #[derive(Clone)]
 pub(crate) struct ApiCall {
     is_forwarded: bool,
@@ -43,7 +43,9 @@ pub(crate) struct ApiCall {
     forwarded_id: Option<RequestId>,
     pub(super) token: Option<String>,
     pub(super) fence: Option<FenceToken>,
+    /// The topics of the caller's token.
     pub(super) scope: TopicScope,
+    is_application: bool,
     pub(super) peers: FanOut,
     /// The request to forward. Handlers add the body.
     pub(super) request: Request,
@@ -70,11 +72,12 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let own_token =
             || parts.extensions.get::<NoTokenFile>().and_then(|_| api.peers.own_token());
         let token = token_for_peers(parts).or_else(own_token);
-        let scope = match parts.extensions.get() {
-            Some(Permission::Read | Permission::Full) => TopicScope::All,
-            Some(Permission::Application(topics)) => TopicScope::Only(Arc::clone(topics)),
-            None => TopicScope::Only(Arc::default()),
-        };
+        let permission = parts.extensions.get::<Permission>();
+        let scope = permission.map_or_else(TopicScope::none, Permission::scope);
+        let is_application = matches!(permission, Some(Permission::Application(_)));
+        if let Some(route) = route.filter(|_| scope.is_limited()) {
+            check_topic_parameter(&parts.uri, route.callers, &scope)?;
+        }
         let timeout = route.map_or(SHORT_TIMEOUT, |it| it.peer_timeout).get();
         let is_verified_peer = is_from_verified_peer(parts, &api.peers);
         let actor = actor_of(parts, is_verified_peer);
@@ -103,6 +106,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             token,
             fence,
             scope,
+            is_application,
             peers,
             request,
             uri: parts.uri.clone(),
@@ -146,21 +150,33 @@ impl ApiCall {
     }
 
     pub(super) fn check_topic(&self, topic: &str) -> Result<(), Problem> {
-        if self.scope.contains(topic.as_bytes()) {
-            return Ok(());
-        }
-        let why = format!("the token is not for the topic {topic:?}; add it in --admin-token-file");
-        Err(Problem::forbidden(why))
+        self.scope.check(topic.as_bytes()).map_err(Problem::forbidden)
     }
 
-    /// Rejects an application token. Use it where only part of a route is open to applications.
+    /// Rejects the token of a team or an application, where only part of a route is open to them.
     pub(super) fn check_is_operator(&self, action: &str) -> Result<(), Problem> {
         if !self.scope.is_limited() {
             return Ok(());
         }
-        let why =
-            format!("an application token cannot {action}; that requires an operator's token");
+        let caller = if self.is_application { "an application" } else { "a team" };
+        let why = format!("{caller} token cannot {action}; that requires an operator's token");
         Err(Problem::forbidden(why))
+    }
+
+    /// Like [`Self::check_is_operator`], but lets a team pass.
+    pub(super) fn check_is_not_application(&self, action: &str) -> Result<(), Problem> {
+        if self.is_application { self.check_is_operator(action) } else { Ok(()) }
+    }
+
+    /// For the routes between proxies that a team's token cannot use. The request must concern only
+    /// topics in scope.
+    pub(super) fn token_as_proxy(&self, api: &AdminServices) -> Option<String> {
+        if self.scope.is_limited() { api.peers.own_token() } else { self.token.clone() }
+    }
+
+    /// The peers, with [`Self::token_as_proxy`].
+    pub(super) fn peers_as_proxy(&self, api: &AdminServices) -> FanOut {
+        self.peers.clone().with_token(self.token_as_proxy(api))
     }
 
     pub(super) fn has_param(&self, parameter: &str) -> bool {
@@ -221,6 +237,16 @@ impl ApiCall {
 /// The response to a proxy whose request shows that its release is not supported.
 pub(super) fn outdated_caller() -> Problem {
     Problem::forbidden(format!("upgrade the requesting proxy to {OLDEST_SUPPORTED} or later"))
+}
+
+fn check_topic_parameter(uri: &Uri, callers: Callers, scope: &TopicScope) -> Result<(), Problem> {
+    if callers == Callers::TeamsByTopic && !has_param(uri, "topic") {
+        return Err(Problem::of("topic", "is required"));
+    }
+    let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    // The handler's parser rejects an empty value.
+    let mut topics = pairs.filter(|(name, value)| name == "topic" && !value.is_empty());
+    topics.try_for_each(|(_, topic)| scope.check(topic.as_bytes())).map_err(Problem::forbidden)
 }
 
 fn has_param(uri: &Uri, parameter: &str) -> bool {

@@ -26,6 +26,7 @@ use crate::api::journal::LoadState;
 use crate::api::problem::Problem;
 use crate::api::selection::SelectionQuery;
 use crate::api::transfer::ExportQuery;
+use crate::config::topic_scope::TopicScope;
 use crate::peers::{FanOut, LOCAL, Missing, Responses};
 use crate::util::deadline::Deadline;
 
@@ -38,10 +39,10 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
         Some(text) => decode_for(&text, &subject).ok_or_else(invalid_cursor)?,
         None => Cursor::new(api.timers.now_ms()),
     };
-    let selection = parse_selection(&subject.selection, cursor.now_ms)?;
+    let selection = parse_selection(&subject.selection, &call.scope, cursor.now_ms)?;
     let selection = with_absolute_times(&subject.selection, &selection);
-    let mut export =
-        GroupExport { api: &api, peers: call.peers.clone(), selection, limit: page_size(limit)? };
+    let (peers, topics) = (call.peers.clone(), call.scope.clone());
+    let mut export = GroupExport { api: &api, peers, topics, selection, limit: page_size(limit)? };
     let page = if cursor.has_begun() {
         export.read_page(&mut cursor).await?
     } else if let Some(page) = export.try_begin(&mut cursor).await? {
@@ -60,6 +61,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
 struct GroupExport<'a> {
     api: &'a AdminServices,
     peers: FanOut,
+    topics: TopicScope,
     /// With absolute times.
     selection: SelectionQuery,
     limit: usize,
@@ -142,8 +144,8 @@ impl GroupExport<'_> {
     async fn ask(&mut self, requests: &BTreeMap<String, PartRequest>) -> Responses<PartResponse> {
         let request_for =
             |proxy: &str| requests.get(proxy).cloned().unwrap_or_else(PartRequest::empty);
-        let (api, scope) = (self.api, self.peers.own_scope());
-        let local = async { Ok(request_for(LOCAL).run_here(api, scope).await) };
+        let (api, topics, scope) = (self.api, &self.topics, self.peers.own_scope());
+        let local = async { Ok(request_for(LOCAL).run_here(api, topics, scope).await) };
         let forwarded = |address: &str| request_for(address).to_request();
         self.peers.gather_parsed(forwarded, local, |it| Ok(PartResponse::of_peer(it))).await
     }

@@ -13,7 +13,7 @@ use crate::api::problem::Problem;
 use crate::api::selection::WithSelection;
 use crate::coordinator::Coordinator;
 use crate::intercept::schedule::check_name;
-use crate::store::Mark;
+use crate::store::{Filter, Mark};
 use crate::timers::{MAX_MESSAGES, Selection, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
 
@@ -28,7 +28,7 @@ pub(super) fn by_key(
 ) -> Result<Selector, Problem> {
     match &topic {
         Some(topic) => call.check_topic(topic)?,
-        None => call.check_is_operator("search for a key without a topic")?,
+        None => call.check_is_not_application("search for a key without a topic")?,
     }
     if key.contains(' ') {
         let cause = "contains a space, which separates keys in RocketMQ; give a single key (in a URL, \
@@ -85,7 +85,7 @@ pub(super) async fn find(
     call: ApiCall,
 ) -> Reply<Messages> {
     if body == Some(true) {
-        call.check_is_operator("read bodies")?;
+        call.check_is_not_application("read bodies")?;
     }
     let mut found =
         read_on_all(call, || find_with_retries(api, selector, body == Some(true))).await?;
@@ -154,7 +154,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         let KeyQuery { topic, key, tag, body } = call.query()?;
         return Ok(find(&api, &by_key(topic, key, tag, &call)?, body, call).await.into_response());
     }
-    call.check_is_operator("list messages")?;
+    call.check_is_not_application("list messages")?;
     let (given, query) = call.selection_and::<ListQuery>()?;
     let reads_records =
         query.state.is_some_and(|it| it == StateFilter::Series || it.is_completed());
@@ -163,7 +163,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
                      and search with GET /api/v1/selection";
         return Err(Problem::of("the query", cause));
     }
-    let selection = parse_selection(&given, api.timers.now_ms())?;
+    let selection = parse_selection(&given, &call.scope, api.timers.now_ms())?;
     let fixed = with_absolute_times(&given, &selection);
     call.request = call.request.query(&WithSelection { selection: fixed, rest: &query });
     let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?;
@@ -186,12 +186,12 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
 }
 
 pub(crate) async fn parked(State(api): Api, call: ApiCall) -> Reply<Messages> {
+    let filter = Filter { scope: call.scope.clone(), ..Filter::default() };
     let local = || async {
-        let page = api
-            .status
-            .list(Some(StateFilter::Parked), Selection::default(), None, DEFAULT_PAGE_SIZE)
-            .await?;
-        Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
+        let selection = Selection { filter: filter.clone(), ..Selection::default() };
+        let state = Some(StateFilter::Parked);
+        let page = api.status.list(state, selection, None, DEFAULT_PAGE_SIZE).await?;
+        Ok(Messages { count: Some(api.status.count_parked(&filter).await?), ..page })
     };
     let Json(mut page) = read_on_all(call, local).await?;
     page.body.paginate(DEFAULT_PAGE_SIZE, false);

@@ -93,8 +93,7 @@ async fn warn_if_unknown(
     topic: &str,
     consequence: &str,
 ) -> Option<String> {
-    // The hints name other topics.
-    if call.is_forwarded() || call.scope.is_limited() {
+    if call.is_forwarded() {
         return None;
     }
     let mut known = api.status.held_topics();
@@ -111,6 +110,7 @@ async fn warn_if_unknown(
         return None;
     }
     known.extend(listed);
+    known.retain(|it| call.scope.contains(it.as_bytes()));
     Some(format!("no topic {topic:?} is known{consequence}.{}", spelling_hints(topic, &known)))
 }
 
@@ -170,12 +170,29 @@ pub(crate) async fn set_quota(State(api): Api, mut call: ApiCall, body: Bytes) -
     let QuotaRequest { max_pending } = parse_body(&body, r#"{"maxPending": 5000000}"#)?;
     let invalid = || Problem::of("maxPending", format!("must be from 1 to {}", u32::MAX));
     let quota = u32::try_from(max_pending).ok().filter(|it| *it > 0).ok_or_else(invalid)?;
+    check_quota_change(&api, &call, Some(quota))?;
     call.request = call.request.body(body);
     change_limit(&api, &call, Some(quota), Override::Quota).await
 }
 
 pub(crate) async fn remove_quota(State(api): Api, call: ApiCall) -> Reply<RateSet> {
+    check_quota_change(&api, &call, None)?;
     change_limit(&api, &call, None, Override::Quota).await
+}
+
+/// A quota protects the other teams, so only an operator may raise it. `None` is `--max-pending`.
+fn check_quota_change(
+    api: &AdminServices,
+    call: &ApiCall,
+    new: Option<u32>,
+) -> Result<(), Problem> {
+    let (topic, flag) = (topic_of(call)?, &api.status.settings.max_pending);
+    let Some(current) = api.status.overrides.quota(topic.as_bytes(), flag) else { return Ok(()) };
+    let new = new.map(u64::from).or_else(|| flag.of(topic.as_bytes()).map(|it| it.0));
+    if new.is_some_and(|new| new <= current) {
+        return Ok(());
+    }
+    call.check_is_operator(&format!("raise a quota, which is {current} for this topic"))
 }
 
 async fn change_limit(
@@ -232,7 +249,7 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
             format!("broker {to} is unknown or has no master; {others}"),
         ));
     }
-    let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();
+    let brokers = api.status.brokers(&call.scope).await.map(|it| it.brokers).unwrap_or_default();
     let overdue =
         Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
     // Read first, because any redirect makes the journal look for a queue of its source.
@@ -315,7 +332,8 @@ pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<Redir
 pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     let OptionalTopicQuery { topic } = call.query()?;
     let local = async {
-        let redriven = api.status.controls()?.redrive_topic(topic.clone().map(Into::into)).await;
+        let redriven =
+            api.status.controls()?.redrive_topics(call.scope.narrow(topic.as_ref())).await;
         Ok(Redriven { redriven, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;

@@ -47,7 +47,7 @@ struct OwnEntry {
 /// A cancel by key or name has the same route.
 pub(crate) async fn cancel(State(api): Api, mut call: ApiCall) -> Reply<Changed> {
     if !call.has_key_or_name() && (call.has_param("from") || call.has_param("to")) {
-        call.check_is_operator("cancel by due time")?;
+        call.check_is_not_application("cancel by due time")?;
         let id = call.identify();
         return Box::pin(cancel_range(&api, &call, id)).await;
     }
@@ -61,7 +61,7 @@ async fn cancel_range(api: &AdminServices, call: &ApiCall, id: RequestId) -> Rep
     let selection = SelectionQuery::of_range(Some(topic), from, to);
     let subject = Subject { no_backup: no_backup == Some(true), ..Subject::of(selection) };
     // Report a mistake once, and not for each proxy.
-    parse_subject(&subject, api.timers.now_ms())?;
+    parse_subject(&subject, &call.scope, api.timers.now_ms())?;
     let own = own_entry(api, call, &query, &subject)?;
     let range = RangeRequest { api, call, id, query, subject, own };
     if range.query.confirm.is_some() || call.is_forwarded() {
@@ -89,7 +89,7 @@ fn own_entry(
         Some((text, token.now_ms, *token.parts.get(&api.peers.store)?))
     });
     let Some((text, now_ms, (pin, end))) = own else { return Ok(None) };
-    let selection = parse_subject(subject, now_ms)?;
+    let selection = parse_subject(subject, &call.scope, now_ms)?;
     Ok(Some(OwnEntry {
         text: text.to_owned(),
         previewed: Previewed { selection, pin, extent: call.extent() },
@@ -114,7 +114,7 @@ impl RangeRequest<'_> {
     async fn preview_here(&self) -> Result<Changed, Problem> {
         let Self { api, subject, .. } = self;
         let now_ms = api.timers.now_ms();
-        let selection = parse_subject(subject, now_ms)?;
+        let selection = parse_subject(subject, &self.call.scope, now_ms)?;
         let handover_mark = api.handover_mark(self.call.extent());
         match api.timers.preview_range(self.id, &selection, handover_mark).await? {
             RangePreview::Empty(changed) => Ok(changed),

@@ -69,7 +69,7 @@ pub(crate) async fn search(State(api): Api, mut call: ApiCall) -> Result<Respons
         (None, Some(token)) => Cursor::new(token.now_ms),
         (None, None) => Cursor::new(api.timers.now_ms()),
     };
-    let mut parsed = parse_subject(&subject, cursor.now_ms)?;
+    let mut parsed = parse_subject(&subject, &call.scope, cursor.now_ms)?;
     let sent_until_ms = resumed.as_ref().and_then(Token::sent_until_ms);
     if let Some(last_ms) = sent_until_ms {
         parsed.criteria.exclude_sent_after(last_ms);
@@ -149,9 +149,9 @@ impl SearchRequest<'_> {
         let timers = &api.timers;
         let mut progress = match self.cursor.parts.get(&api.peers.store) {
             Some(progress) => *progress,
-            None if self.is_topic_count => timers.count_topic(selection.filter.topic.as_deref())?,
+            None if self.is_topic_count => timers.count_topics(&selection.filter.topics())?,
             None if self.is_preview => self.begin_preview().await?,
-            None => timers.begin_search()?,
+            None => timers.begin_search(selection)?,
         };
         let SearchMatches { found, series_names, losses } =
             timers.search_step(selection, &mut progress, self.after, self.limit).await?;

@@ -49,8 +49,8 @@ impl SelectionRequest {
     }
 
     /// `None` if the token has no part for this proxy.
-    fn previewed(&self) -> Result<Option<Previewed>, Problem> {
-        let mut selection = parse_subject(&self.subject, self.token.now_ms)?;
+    fn previewed(&self, call: &ApiCall) -> Result<Option<Previewed>, Problem> {
+        let mut selection = parse_subject(&self.subject, &call.scope, self.token.now_ms)?;
         if self.subject.is_resumed
             && let Some(last_ms) = self.token.sent_until_ms()
         {
@@ -76,7 +76,7 @@ impl ShiftRequest {
         let subject = Subject { by, ..Subject::of(for_change(selection.clone())?) };
         let request =
             SelectionRequest::parse(api, &subject, &rest.confirm, rest.cursor.as_deref())?;
-        let previewed = request.previewed()?.ok_or(TimerError::OutdatedShift)?;
+        let previewed = request.previewed(call)?.ok_or(TimerError::OutdatedShift)?;
         let action = Action::Shift(Shift {
             by_ms: parse_offset(&rest.by)?,
             before: previewed.pin.log_end(),
@@ -95,7 +95,7 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<SelectionCha
     let no_backup = query.no_backup == Some(true);
     let subject = Subject { no_backup, ..Subject::of(for_change(selection)?) };
     let request = SelectionRequest::parse(&api, &subject, &query.confirm, query.cursor.as_deref())?;
-    let previewed = request.previewed()?;
+    let previewed = request.previewed(&call)?;
     let backup_id = confirm_step::backup_id(&query.confirm, query.no_backup);
     confirm_step::cancel(&api, &call, &request, previewed.as_ref(), backup_id).await
 }
@@ -116,6 +116,7 @@ pub(crate) async fn reschedule_copies(
     let ShiftRequest { previewed, action, .. } = ShiftRequest::parse(&api, &call)?;
     let ChangeCopies { of, .. } = parse_body(&body, r#"{"of": []}"#)?;
     bounded("of", of.len(), 0..=MAX_MESSAGES)?;
+    of.iter().try_for_each(|send| call.check_topic(&send.topic))?;
     let confirm = previewed.confirm(&api, &call, action);
     let results = confirm.change_copies(&of).await?;
     Ok(Json(results))

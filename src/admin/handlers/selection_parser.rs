@@ -7,6 +7,7 @@ use super::selection_cursor::Subject;
 use crate::api::problem::Problem;
 use crate::api::selection::{SelectionQuery, SeriesFilter};
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::config::units::parse_duration;
 use crate::store::Filter;
 use crate::timers::{RecordCriteria, Selection};
@@ -15,6 +16,7 @@ const MAX_TEXT_BYTES: usize = 255;
 
 pub(super) fn parse_selection(
     query: &SelectionQuery,
+    scope: &TopicScope,
     now_ms: EpochMs,
 ) -> Result<Selection, Problem> {
     let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), now_ms)?;
@@ -32,14 +34,18 @@ pub(super) fn parse_selection(
         not_moved_since_ms: None,
     };
     Ok(Selection {
-        filter: Filter { topic: query.topic.clone().map(Into::into), due_ms },
+        filter: Filter { topic: query.topic.clone().map(Into::into), scope: scope.clone(), due_ms },
         criteria,
     })
 }
 
 /// `now_ms` is the time in the cursor or token.
-pub(super) fn parse_subject(subject: &Subject, now_ms: EpochMs) -> Result<Selection, Problem> {
-    let mut selection = parse_selection(&subject.selection, now_ms)?;
+pub(super) fn parse_subject(
+    subject: &Subject,
+    scope: &TopicScope,
+    now_ms: EpochMs,
+) -> Result<Selection, Problem> {
+    let mut selection = parse_selection(&subject.selection, scope, now_ms)?;
     selection.criteria.not_moved_since_ms = subject.is_resumed.then_some(now_ms);
     Ok(selection)
 }
@@ -102,6 +108,7 @@ mod tests {
     use crate::api::selection::SeriesFilter;
 
     const NOW: EpochMs = 1_700_000_000_000;
+    const ALL: &TopicScope = &TopicScope::All;
 
     fn query(text: &str) -> SelectionQuery {
         serde_urlencoded::from_str(text).unwrap()
@@ -113,8 +120,9 @@ mod tests {
             "topic=T&from=1s&to=1h&tag=a&sentFrom=-1m&sentTo=0s&client=::ffff:10.0.0.7\
              &contains=4711&series=only",
         );
-        let selection = parse_selection(&given, NOW).unwrap();
-        let filter = Filter { topic: Some("T".into()), due_ms: NOW + 1_000..NOW + 3_600_000 };
+        let selection = parse_selection(&given, ALL, NOW).unwrap();
+        let due_ms = NOW + 1_000..NOW + 3_600_000;
+        let filter = Filter { topic: Some("T".into()), scope: TopicScope::All, due_ms };
         let criteria = RecordCriteria {
             tag: Some("a".into()),
             sent_ms: Some(NOW - 60_000..NOW),
@@ -125,8 +133,8 @@ mod tests {
         };
         assert_eq!(selection, Selection { filter, criteria });
         let fixed = with_absolute_times(&given, &selection);
-        assert_eq!(parse_selection(&fixed, NOW + 5_000).unwrap(), selection);
-        assert_eq!(parse_selection(&query(""), NOW).unwrap(), Selection::default());
+        assert_eq!(parse_selection(&fixed, ALL, NOW + 5_000).unwrap(), selection);
+        assert_eq!(parse_selection(&query(""), ALL, NOW).unwrap(), Selection::default());
 
         let encoded = serde_urlencoded::to_string(&given).unwrap();
         let names = Vec::from_iter(encoded.split('&').filter_map(|it| it.split('=').next()));
@@ -143,7 +151,7 @@ mod tests {
             ("contains=%01n", "contains: must not contain a control character"),
             (long.as_str(), "tag: must have at most 255 bytes"),
         ] {
-            let detail = parse_selection(&query(text), NOW).unwrap_err().detail;
+            let detail = parse_selection(&query(text), ALL, NOW).unwrap_err().detail;
             assert!(detail.starts_with(error), "{detail}");
         }
     }

@@ -28,7 +28,7 @@ const DEFAULT_BARS: usize = 60;
 const MAX_BARS: usize = 1_000;
 
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
-    let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
+    let all = call.gather_from_owners(async { Ok(api.status.status(&call.scope).await?) }).await;
     let unanswered = Missing::labels(&all.unanswered);
     let failed = all.errors.iter().map(|(proxy, _)| proxy).filter(|it| !unanswered.contains(it));
     let excluded: Vec<_> = unanswered.iter().chain(failed).cloned().collect();
@@ -37,6 +37,10 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let mut merged = all.merge()?;
     merged.body.overrides = in_effect;
     merged.body.says = merged.body.summary(&excluded);
+    if call.scope.is_limited() && !call.is_forwarded() {
+        // They lack their counts, and serve only the summary.
+        merged.body.journals.clear();
+    }
     let listed = &mut merged.body.unfinished;
     for work in unreported {
         if !listed.iter().any(|it| it.work == work.work && it.subject == work.subject) {
@@ -67,7 +71,7 @@ fn unreported_work(all: &Responses<Status>) -> Vec<Unfinished> {
 }
 
 pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
-    let all = call.gather_from_owners(async { Ok(api.status.topics().await?) }).await;
+    let all = call.gather_from_owners(async { Ok(api.status.topics(&call.scope).await?) }).await;
     let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
         topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
     };
@@ -90,7 +94,7 @@ pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
 }
 
 pub(crate) async fn brokers(State(api): Api, call: ApiCall) -> Reply<Brokers> {
-    call.run_on_owners(async { Ok(api.status.brokers().await?) }).await
+    call.run_on_owners(async { Ok(api.status.brokers(&call.scope).await?) }).await
 }
 
 pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Forecast> {
@@ -112,7 +116,14 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
     let at = Some(stamp(at_ms));
     let forwarded = ForecastQuery { at, count: Some(count), from: None, to: None, ..query.clone() };
     call.request = call.request.query(&forwarded);
-    let local = async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) };
+    let local = async {
+        let mut forecast = api.status.forecast(&call.scope.narrow(query.topic.as_ref()), &bars)?;
+        if call.scope.is_limited() {
+            // It is the rate of all topics.
+            forecast.fastest_per_second = 0.0;
+        }
+        Ok(forecast)
+    };
     let Json(mut merged) = call.run_on_owners(local).await?;
     merged.body.end_at(to_ms);
     if let Some(topic) = &query.topic
@@ -182,5 +193,6 @@ pub(crate) async fn observed(State(api): Api, mut call: ApiCall) -> Reply<Observ
             "this proxy holds messages; observations are recorded only with --mode observe",
         )
     };
-    call.run_on_all(async { api.status.observations().ok_or_else(not_observing) }).await
+    let local = api.status.observations(&call.scope).ok_or_else(not_observing);
+    call.run_on_all(async { local }).await
 }

@@ -22,6 +22,7 @@ use crate::api::transfer::{
 };
 use crate::config::is_address;
 use crate::config::times::{parse_time, stamp};
+use crate::config::topic_scope::TopicScope;
 use crate::remoting::message_id;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -80,7 +81,7 @@ impl IntoResponse for Page {
 pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
     let (given, query) = call.selection_and::<ExportQuery>()?;
     let topic = given.topic.clone();
-    let page = read_page(&api, given, query).await?;
+    let page = read_page(&api, &call.scope, given, query).await?;
     let warning = page.warning(&api, &call, topic.as_deref()).await;
     let ownership = [(header::OWNERSHIP, api.ownership_mark())];
     let has_others = api.peers.may_have_others().await;
@@ -90,6 +91,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
 
 pub(super) async fn read_page(
     api: &AdminServices,
+    scope: &TopicScope,
     mut given: SelectionQuery,
     ExportQuery { after, limit }: ExportQuery,
 ) -> Result<Page, Problem> {
@@ -105,7 +107,7 @@ pub(super) async fn read_page(
             return Err(Problem::of(name, cause));
         }
     }
-    let selection = parse_selection(&given, api.timers.now_ms())?;
+    let selection = parse_selection(&given, scope, api.timers.now_ms())?;
     let limit = page_size(limit)?;
     let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
     let page = transfer::export(&api.timers, &api.status.metrics, selection, cursor, limit).await?;
@@ -125,6 +127,9 @@ pub(crate) async fn import(
     let query: ImportQuery = call.query()?;
     let again = query.again == Some(true);
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    if text(header::STORE).is_some() {
+        call.check_is_operator("hand over the messages of a proxy")?;
+    }
     if text(header::STORE) == Some(&api.peers.store) {
         return Err(TransferError::Conflict(
             "the target is the source itself, or a copy of its data directory",
@@ -143,12 +148,13 @@ pub(crate) async fn import(
         _ => ImportSource::File { again },
     };
     let (body, ignores_peers) = (as_utf8(body)?, query.ignore_peers == Some(true));
+    let peers = call.peers_as_proxy(&api);
     let results = if query.restore_replaced == Some(true) {
-        let peers = PeerCheck { peers: call.peers, ignores_missing: ignores_peers };
-        Box::pin(api.restorer.import_with_replaced(body, again, &peers)).await?
+        let peers = PeerCheck { peers, ignores_missing: ignores_peers };
+        Box::pin(api.restorer.import_with_replaced(body, again, &peers, &call.scope)).await?
     } else {
-        let peers = PeerCheck { peers: call.peers, ignores_missing: again || ignores_peers };
-        Arc::clone(&api.importer).import(body, source, peers).await?
+        let peers = PeerCheck { peers, ignores_missing: again || ignores_peers };
+        Arc::clone(&api.importer).import(body, source, peers, call.scope).await?
     };
     Ok(results.iter().map(ToString::to_string).collect())
 }

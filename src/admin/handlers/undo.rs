@@ -20,7 +20,8 @@ use crate::transfer::{PeerCheck, explain_old_peers};
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<SavedCancels> {
-    let local = async { api.restorer.list().await.map_err(Problem::from) };
+    let scope = call.scope.clone();
+    let local = async { api.restorer.list(scope).await.map_err(Problem::from) };
     run_everywhere(&mut call, local).await
 }
 
@@ -30,13 +31,15 @@ pub(crate) async fn undo(State(api): Api, mut call: ApiCall) -> Reply<Undone> {
     let id =
         id.ok_or_else(|| Problem::of("id", "must be the 16 digits that the cancel printed"))?;
     // The peers of a forwarded call are only this proxy.
-    let peers = FanOut::new(&api.peers, call.token.clone(), PEER_TIMEOUT);
+    let peers = FanOut::new(&api.peers, call.token_as_proxy(&api), PEER_TIMEOUT);
+    let scope = call.scope.clone();
     let peers = PeerCheck {
         peers: peers.for_messages(Extent::AllMessages),
         ignores_missing: query.ignore_peers == Some(true),
     };
     let (step, again) = (query.step.unwrap_or(0), query.again == Some(true));
-    let local = async { api.restorer.undo(id, step, again, &peers).await.map_err(Problem::from) };
+    let local =
+        async { api.restorer.undo(id, step, again, &peers, &scope).await.map_err(Problem::from) };
     run_everywhere(&mut call, Box::pin(local)).await
 }
 

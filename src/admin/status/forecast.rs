@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::StatusService;
 use crate::api::status::{Bar, Forecast};
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::store::LookupError;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -35,7 +36,7 @@ pub(crate) fn default_bars(start_ms: EpochMs) -> Vec<Range<EpochMs>> {
 impl StatusService {
     pub(crate) fn forecast(
         &self,
-        topic: Option<&str>,
+        topics: &TopicScope,
         times: &[Range<EpochMs>],
     ) -> Result<Forecast, LookupError> {
         let paused = self.overrides.current().paused;
@@ -44,12 +45,11 @@ impl StatusService {
         let mut all_times = times.to_vec();
         all_times.push(end_ms..EpochMs::MAX);
         self.timers.store.current().due_histogram(|sums| {
-            let mut counts = sums.forecast(topic.map(str::as_bytes), &all_times);
+            let mut counts = sums.forecast(topics, &all_times);
             let later = counts.pop().unwrap_or_default();
             let later_from_ms = if later > 0 {
-                let topics = sums.topics(end_ms).into_iter();
                 let selected =
-                    topics.filter(|it| topic.is_none_or(|name| it.topic == name.as_bytes()));
+                    sums.topics(end_ms).into_iter().filter(|it| topics.contains(&it.topic));
                 selected.filter_map(|it| it.next_ms).min()
             } else {
                 None
@@ -58,12 +58,11 @@ impl StatusService {
             let mut bars: Vec<_> = due
                 .map(|(time, due)| Bar { from_ms: time.start, to_ms: time.end, due, paused: 0 })
                 .collect();
-            for (name, pause) in paused.iter().filter(|it| topic.is_none_or(|topic| topic == it.0))
-            {
+            for (name, pause) in paused.iter().filter(|it| topics.contains(it.0.as_bytes())) {
                 let times = times.iter().take_while(|time| time.start < pause.until_ms);
                 let times: Vec<_> = times.map(|it| it.start..it.end.min(pause.until_ms)).collect();
                 bars.iter_mut()
-                    .zip(sums.forecast(Some(name.as_bytes()), &times))
+                    .zip(sums.forecast(&TopicScope::one(name), &times))
                     .for_each(|(bar, due)| bar.paused += due);
             }
             Forecast {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::broker_conditions::LastOutages;
 use super::send_conditions::SendHistory;
-use super::{StatusService, broker_conditions, causality, delivery_conditions};
+use super::{StatusService, broker_conditions, causality, delivery_conditions, team_view};
 use crate::admin::readiness::{Latch, Readiness};
 use crate::api::series::{SeriesQuery, first_names};
 use crate::api::status::{
@@ -14,6 +14,7 @@ use crate::api::status::{
 use crate::clock::since_boot;
 use crate::config::adoption::Mode;
 use crate::config::times::stamp;
+use crate::config::topic_scope::TopicScope;
 use crate::config::units::approximate_size;
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::health::FailedSend;
@@ -95,9 +96,10 @@ impl StatusService {
         overview: &Overview,
         causes: &[Cause],
         topics: &[Topic],
+        scope: &TopicScope,
     ) -> Vec<Condition> {
         let mut all = delivery_conditions::conditions(overview, causes, self.timers.now_ms());
-        all.extend(self.service_conditions());
+        all.extend(self.service_conditions(scope));
         all.extend(self.process_conditions());
         all.extend(self.store_conditions());
         let failed_send = self.last_failure();
@@ -119,6 +121,9 @@ impl StatusService {
         broker_conditions::add(&mut all, &masters, &journaled, causes);
         self.health_history.lock().last_outages.carry_over(&mut all, &masters);
         self.health_history.lock().demote_transient(&mut all, since_boot());
+        if scope.is_limited() {
+            all = all.into_iter().filter_map(|it| team_view::visible(it, scope)).collect();
+        }
         consolidate(&mut all);
         causality::link(&mut all);
         if let Some(last) = &failed_send {
@@ -131,8 +136,8 @@ impl StatusService {
 
     /// Ignores the due messages, so that it never waits for the dispatcher.
     /// The details of the warnings can quote settings.
-    pub(in crate::admin) fn ready(&self, has_details: bool) -> Ready {
-        let mut conditions = self.conditions(&Overview::default(), &[], &[]);
+    pub(in crate::admin) fn ready(&self, has_details: bool, scope: &TopicScope) -> Ready {
+        let mut conditions = self.conditions(&Overview::default(), &[], &[], scope);
         if !has_details {
             conditions.iter_mut().for_each(|it| it.detail.clear());
         }
@@ -237,7 +242,7 @@ impl StatusService {
         all
     }
 
-    fn service_conditions(&self) -> Vec<Condition> {
+    fn service_conditions(&self, scope: &TopicScope) -> Vec<Condition> {
         let is_in_doubt = self.timers.in_doubt.load().as_ref().is_some_and(|it| !it.ids.is_empty());
         let mut all = present([
             (ConditionCode::KeyIndexFailed, self.timers.store.has_key_index_failed()),
@@ -253,7 +258,7 @@ impl StatusService {
             (ConditionCode::Damage, self.metrics.store_damaged.get()),
             (ConditionCode::CommitsOpen, self.timers.commits.open_count() as u64),
             (ConditionCode::CommitsSetAside, (self.commits_set_aside)() as u64),
-            (ConditionCode::MessagesExpired, self.expiry.unsent_count()),
+            (ConditionCode::MessagesExpired, self.expiry.unsent_count(scope)),
         ] {
             if count > 0 {
                 all.push(code.condition().with_count(count));

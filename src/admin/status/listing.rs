@@ -38,8 +38,8 @@ impl StatusService {
         }
         let completed = |end, ended_as| {
             let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
-            let Filter { topic, due_ms: at_ms } = filter.clone();
-            let filter = HistoryFilter { end, ended_as, topic, at_ms, before };
+            let (topics, at_ms) = (filter.topics(), filter.due_ms.clone());
+            let filter = HistoryFilter { end, ended_as, topics, at_ms, before };
             let mut query = HistoryQuery::recent(filter);
             if !criteria.is_empty() {
                 query = query.passing(criteria.clone());
@@ -106,6 +106,12 @@ impl StatusService {
         Ok(messages)
     }
 
+    pub(crate) async fn count_parked(&self, filter: &Filter) -> Result<usize, LookupError> {
+        let backlogs = self.controls()?.overview().await.backlogs;
+        let selected = backlogs.iter().filter(|((topic, _), _)| filter.has_topic(topic));
+        Ok(selected.map(|(_, backlog)| backlog.parked as usize).sum())
+    }
+
     /// Lists parked messages if `parked` is set, and in-flight messages otherwise.
     async fn dispatched(
         &self,
@@ -165,7 +171,10 @@ impl StatusService {
                 .find_local_ids(batch.iter().map(|it| it.1).collect(), MAX_BULK_RECORDS)
                 .await?;
             let (wanted, other): (Vec<_>, _) = records.into_iter().partition(|it| {
-                filter.due_ms.contains(&it.held.hold.due_ms) && criteria.matches(&it.held.hold)
+                let hold = &it.held.hold;
+                filter.has_topic(&hold.lane.topic)
+                    && filter.due_ms.contains(&hold.due_ms)
+                    && criteria.matches(hold)
             });
             let mut timers = Vec::from_iter(wanted.into_iter().map(Timer::from));
             self.timers.inspect_or_fail(&mut timers).await?;
@@ -178,7 +187,7 @@ impl StatusService {
         Ok(page)
     }
 
-    async fn in_doubt(
+    pub(super) async fn in_doubt(
         &self,
         filter: &Filter,
         after: Option<Place>,
@@ -267,9 +276,7 @@ fn next_delivery_ms(series: &Hold, pause: &Pause) -> Option<EpochMs> {
 }
 
 fn is_on_page(position: Place, topic: &[u8], filter: &Filter, after: Option<Place>) -> bool {
-    filter.due_ms.contains(&position.0)
-        && Some(position) > after
-        && filter.topic.as_ref().is_none_or(|it| it == topic)
+    filter.due_ms.contains(&position.0) && Some(position) > after && filter.has_topic(topic)
 }
 
 fn cursor_of(timer: &Timer, state: Option<StateFilter>) -> Option<String> {

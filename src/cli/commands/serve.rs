@@ -284,10 +284,10 @@ pub(crate) struct ServeArgs {
     adopt_store: bool,
 
     /// Token file for admin API authentication, reloaded when it changes. Each line is `NAME read
-    /// TOKEN`, `NAME full TOKEN` or `NAME app TOKEN TOPIC,TOPIC`, with a token of at least 16
-    /// characters. Without it, the proxy generates a token, in the file admin-token of --data-dir.
-    /// No token is needed if --admin is a loopback address, and neither ACL nor client certificates
-    /// are in use.
+    /// TOKEN`, `NAME full TOKEN`, `NAME team TOKEN TOPIC,TOPIC` or `NAME app TOKEN TOPIC,TOPIC`,
+    /// with a token of at least 16 characters. A topic may be a pattern. Without the file, the
+    /// proxy generates a token, in the file admin-token of --data-dir. No token is needed if
+    /// --admin is a loopback address, and neither ACL nor client certificates are in use.
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::Dispatcher;
 use super::results::TOPIC_REJECTIONS;
+use crate::config::topic_scope::TopicScope;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
@@ -45,8 +46,8 @@ impl<S: Source> Dispatcher<S> {
                 });
                 drop(reply.send(parked.collect()));
             }
-            DispatchCommand::Redrive(topic, reply) => {
-                _ = reply.send(self.redrive(topic.as_ref()));
+            DispatchCommand::Redrive(topics, reply) => {
+                _ = reply.send(self.redrive(&topics));
             }
             DispatchCommand::Overview(reply) => drop(reply.send(self.overview())),
             DispatchCommand::DeliveryStatuses(messages, reply) => {
@@ -63,11 +64,11 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Retries the parked messages of one topic, or of all topics. Returns their number.
-    pub(super) fn redrive(&mut self, topic: Option<&Bytes>) -> usize {
+    pub(super) fn redrive(&mut self, topics: &TopicScope) -> usize {
         let mut lanes = Vec::new();
         let mut count = 0;
         for (id, state) in &mut self.lanes {
-            if topic.is_some_and(|topic| *topic != state.key.topic) {
+            if !topics.contains(&state.key.topic) {
                 continue;
             }
             let redriven = state.lane.redrive();

@@ -258,8 +258,7 @@ impl RunningLoad {
         let scan = move |copies: &Copies| {
             let mut first = BTreeSet::new();
             copies.for_each(|place, topic| {
-                let is_selected = filter.due_ms.contains(&place.0)
-                    && filter.topic.as_ref().is_none_or(|wanted| wanted == topic);
+                let is_selected = filter.due_ms.contains(&place.0) && filter.has_topic(topic);
                 let is_among_first = first.len() < count || Some(&place) < first.last();
                 if is_selected && is_among_first && !load.progress.lock().has(&place) {
                     first.insert(place);

@@ -59,7 +59,7 @@ async fn a_page_requests_the_first_matches_that_are_not_loaded() {
     let mut fixture = Fixture::new().await;
     assert_eq!(fixture.loads.unloaded_counts().unwrap().total(), COPIES);
     fixture.load.progress.lock().advance_to((150, key(150)), Some((151, key(151))));
-    let filter = Filter { topic: Some(hold(1).lane.topic), due_ms: 100..800 };
+    let filter = Filter { topic: Some(hold(1).lane.topic), due_ms: 100..800, ..Filter::default() };
     assert_eq!(fixture.load_page(&filter, true).await.0, (151..=750).collect());
     assert_eq!(fixture.load_page(&filter, true).await.0, (751..800).collect());
 

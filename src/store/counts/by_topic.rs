@@ -11,6 +11,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 
 /// Bucket widths. The next larger one is used when there are too many buckets.
 const BUCKET_WIDTHS_MS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];
@@ -121,9 +122,9 @@ impl DueHistogram {
         topics.collect()
     }
 
-    /// Counts the messages due in each of the consecutive ranges, for one topic or for all.
-    pub(crate) fn forecast(&self, topic: Option<&[u8]>, times: &[Range<EpochMs>]) -> Vec<u64> {
-        let selected = self.topics.iter().filter(|(name, _)| topic.is_none_or(|it| it == *name));
+    /// Counts the messages due in each of the consecutive ranges.
+    pub(crate) fn forecast(&self, topics: &TopicScope, times: &[Range<EpochMs>]) -> Vec<u64> {
+        let selected = self.topics.iter().filter(|(name, _)| topics.contains(name));
         let mut sums = vec![0i64; times.len()];
         for (due_ms, count) in selected.flat_map(|(_, counts)| counts) {
             let at = times.partition_point(|time| time.end <= *due_ms);
@@ -238,13 +239,16 @@ mod tests {
         assert_eq!(topics, [count("a", 1, 0, 90 * S), count("b", 2, 1, 10 * S)]);
         assert_eq!([b"a", b"b", b"c"].map(|topic| counter.total(topic)), [1, 2, 0]);
         let times = [0..10 * S, 10 * S..90 * S, 90 * S..200 * S];
-        assert_eq!(counter.read(|histogram| histogram.forecast(None, &times)), Some(vec![1, 1, 1]));
         assert_eq!(
-            counter.read(|histogram| histogram.forecast(Some(b"b"), &times)),
+            counter.read(|histogram| histogram.forecast(&TopicScope::All, &times)),
+            Some(vec![1, 1, 1])
+        );
+        assert_eq!(
+            counter.read(|histogram| histogram.forecast(&TopicScope::one("b"), &times)),
             Some(vec![1, 1, 0])
         );
         assert_eq!(
-            counter.read(|histogram| histogram.forecast(Some(b"c"), &times)),
+            counter.read(|histogram| histogram.forecast(&TopicScope::one("c"), &times)),
             Some(vec![0, 0, 0])
         );
     }

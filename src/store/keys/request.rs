@@ -42,11 +42,11 @@ impl KeyRequest {
     }
 
     /// Replaces a request without a topic by one for each of `topics`.
-    pub(crate) fn within(self, topics: &[String]) -> Vec<Self> {
+    pub(crate) fn within<'a>(self, topics: impl IntoIterator<Item = &'a [u8]>) -> Vec<Self> {
         if self != Self::of_hash(None, self.key_hash, None) {
             return vec![self];
         }
-        topics.iter().map(|it| Self::of_hash(Some(it.as_bytes()), self.key_hash, None)).collect()
+        topics.into_iter().map(|it| Self::of_hash(Some(it), self.key_hash, None)).collect()
     }
 
     /// The requests that select a message. Its keys are separated by spaces.
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_request_within_topics_selects_nothing_in_others() {
-        let requests = KeyRequest::new(None, b"UNIQUE", None).within(&["Orders".to_owned()]);
+        let requests = KeyRequest::new(None, b"UNIQUE", None).within([&b"Orders"[..]]);
         let selects = |topic: &[u8]| {
             KeyRequest::selecting(topic, b"UNIQUE", b"", None)
                 .iter()
@@ -82,7 +82,7 @@ mod tests {
         };
         assert!(selects(b"Orders") && !selects(b"Rides"));
         let with_topic = KeyRequest::new(Some(b"Orders"), b"one", None);
-        assert_eq!(with_topic.within(&["Orders".into(), "Rides".into()]), [with_topic]);
+        assert_eq!(with_topic.within([&b"Orders"[..], &b"Rides"[..]]), [with_topic]);
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl CurrentView<'_> {
         filter: &Filter,
         start: Lsn,
     ) -> Result<Option<Vec<Loss>>, LookupError> {
-        let at_any_time = Filter { topic: filter.topic.clone(), ..Filter::default() };
+        let at_any_time = Filter { due_ms: EpochMs::MIN..EpochMs::MAX, ..filter.clone() };
         let mut losses = Vec::new();
         let mut from = Some(start);
         while let Some(lsn) = from {

@@ -34,7 +34,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 
@@ -49,6 +48,7 @@ pub(crate) use self::record::{ChangedBy, Completed, HistoryDetails};
 pub(super) use self::search::HistoryLookup;
 pub(crate) use self::writer::{HistoryWriter, MAX_REPLACED_BYTES, MAX_TOTAL_BYTES};
 use crate::clock::{Clock, EpochMs, millis};
+use crate::config::topic_scope::TopicScope;
 use crate::domain::ending::EndedAs;
 use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
@@ -102,7 +102,7 @@ pub(crate) struct HistoryFilter {
     pub(crate) end: End,
     /// If set, only these of the cancelled messages match.
     pub(crate) ended_as: Option<EndedAs>,
-    pub(crate) topic: Option<Bytes>,
+    pub(crate) topics: TopicScope,
     /// The range of completion times.
     pub(crate) at_ms: Range<EpochMs>,
     /// Pagination cursor: only earlier records match.
@@ -121,11 +121,10 @@ impl HistoryFilter {
     }
 
     fn matches(&self, record: &HistoryRecord) -> bool {
-        let has_topic =
-            |topic: &Bytes| record.details.as_ref().is_some_and(|details| details.topic == *topic);
+        let has_topic = |details: &HistoryDetails| self.topics.contains(&details.topic);
         self.matches_ending(record.ending)
             && self.ended_as.is_none_or(|wanted| record.ended_as() == Some(wanted))
-            && self.topic.as_ref().is_none_or(has_topic)
+            && (!self.topics.is_limited() || record.details.as_ref().is_some_and(has_topic))
     }
 }
 

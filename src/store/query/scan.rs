@@ -15,6 +15,7 @@ use bytes::Bytes;
 use self::snapshot::PendingVisitor;
 use super::{Finder, Found, LookupError};
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::disk::failure::is_temporary;
 use crate::store::far::{SlotEntry, SlotFile, dropped_losses};
 use crate::store::log::record::ALIGN;
@@ -33,6 +34,8 @@ const LARGE_PAGE_MESSAGES: usize = 50_000;
 pub struct Filter {
     /// The topic, or `None` for all topics.
     pub topic: Option<Bytes>,
+    /// The topics that the caller may see.
+    pub(crate) scope: TopicScope,
     /// The range of due times in epoch milliseconds, excluding the end.
     pub due_ms: Range<EpochMs>,
 }
@@ -40,7 +43,7 @@ pub struct Filter {
 impl Default for Filter {
     /// Matches all messages.
     fn default() -> Self {
-        Self { topic: None, due_ms: EpochMs::MIN..EpochMs::MAX }
+        Self { topic: None, scope: TopicScope::All, due_ms: EpochMs::MIN..EpochMs::MAX }
     }
 }
 
@@ -54,8 +57,16 @@ impl Filter {
     }
 
     pub(in crate::store) fn matches(&self, due_ms: EpochMs, lane: &LaneKey) -> bool {
-        self.due_ms.contains(&due_ms)
-            && self.topic.as_ref().is_none_or(|topic| *topic == lane.topic)
+        self.due_ms.contains(&due_ms) && self.has_topic(&lane.topic)
+    }
+
+    pub(crate) fn has_topic(&self, topic: &[u8]) -> bool {
+        self.topic.as_ref().is_none_or(|it| it == topic) && self.scope.contains(topic)
+    }
+
+    /// The topics that it selects.
+    pub(crate) fn topics(&self) -> TopicScope {
+        self.scope.narrow(self.topic.as_ref())
     }
 }
 

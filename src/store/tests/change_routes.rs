@@ -16,6 +16,7 @@ use crate::api::cancel_steps::{CancelStep, ForwardedStep};
 use crate::api::changes::{self, Recall, Results};
 use crate::api::copies::SendIdentity;
 use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
+use crate::config::topic_scope::TopicScope;
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::domain::import_kind::ImportKind;
@@ -27,7 +28,7 @@ use crate::remoting::command::Command;
 use crate::remoting::stored;
 use crate::timers::{
     Action, Confirm, Operation, RangePreview, RecallRequest, Selection, Selector, TimerError,
-    TimerService, TimerSettings, TopicScope,
+    TimerService, TimerSettings,
 };
 
 const DUE: EpochMs = NOW + 3 * HOUR;

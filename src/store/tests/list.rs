@@ -32,7 +32,8 @@ fn position(one: &Found) -> Place {
 }
 
 fn filter_of(topic: Option<&'static str>, due_ms: std::ops::Range<EpochMs>) -> Filter {
-    Filter { topic: topic.map(|topic| Bytes::from_static(topic.as_bytes())), due_ms }
+    let topic = topic.map(|topic| Bytes::from_static(topic.as_bytes()));
+    Filter { topic, due_ms, ..Filter::default() }
 }
 
 /// Lists all messages that match `filter`, page by page.

@@ -1,13 +1,13 @@
 //! The id, key or name by which a request selects messages.
 
 use crate::api::messages::MatchedBy;
+use crate::config::topic_scope::TopicScope;
 use crate::intercept::send_back::marks_of_logged_id;
 use crate::remoting::send::is_retry_topic;
 use crate::store::{Found, HistoryQuery, KeyQuery, KeyRequest, Mark, TimerId, key_hash};
 use crate::timers::describe::message_tag;
 use crate::timers::target::Target;
 use crate::timers::timer::Timer;
-use crate::timers::topic_scope::TopicScope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::timers) enum SelectorKind {

@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::api::Merge;
 use crate::api::expired::{ExpiredTopic, ExpiredTopics};
+use crate::config::topic_scope::TopicScope;
 use crate::disk::access;
 use crate::timers::export_format::without_torn_line;
 
@@ -95,11 +96,13 @@ fn summary_of(path: &Path, earlier: Option<FileSummary>) -> io::Result<FileSumma
     Ok(FileSummary { path: path.to_owned(), len, contents, modified })
 }
 
-/// Selects the lines of one topic, or all lines.
-pub(super) fn select_lines(path: &Path, topic: Option<&str>) -> io::Result<Vec<SavedLine>> {
+/// Only the lines for all topics include the unreadable ones.
+pub(super) fn select_lines(path: &Path, topics: &TopicScope) -> io::Result<Vec<SavedLine>> {
     let mut lines = read_lines(path)?;
-    if let Some(name) = topic {
-        lines.retain(|line| head_of(&line.text).is_some_and(|head| head.topic == name));
+    if topics.is_limited() {
+        lines.retain(|line| {
+            head_of(&line.text).is_some_and(|head| topics.contains(head.topic.as_bytes()))
+        });
     }
     Ok(lines)
 }
@@ -145,10 +148,13 @@ mod tests {
         let contents = cache.summarize(vec![path.clone()]).remove(0).contents;
         let of_b = ExpiredTopic { topic: "b".into(), messages: 2, first_due_ms: 3, last_due_ms: 7 };
         assert_eq!(contents.topics[1], of_b);
-        assert_eq!([contents.count(Some("a")), contents.count(None)], [1, 4]);
+        assert_eq!(
+            [contents.count(&TopicScope::one("a")), contents.count(&TopicScope::All)],
+            [1, 4]
+        );
 
         std::fs::write(&path, "junk\n").unwrap();
-        assert_eq!(cache.summarize(vec![path.clone()])[0].contents.count(None), 1);
+        assert_eq!(cache.summarize(vec![path.clone()])[0].contents.count(&TopicScope::All), 1);
         std::fs::remove_file(&path).unwrap();
         assert!(cache.summarize(vec![path]).is_empty());
     }
@@ -159,7 +165,8 @@ mod tests {
         let path = dir.path().join("1.jsonl");
         std::fs::write(&path, LINES).unwrap();
         for (topic, count) in [(Some("b"), 2), (Some("c"), 0), (None, 4)] {
-            assert_eq!(select_lines(&path, topic).unwrap().len(), count, "{topic:?}");
+            let topics = TopicScope::All.narrow(topic);
+            assert_eq!(select_lines(&path, &topics).unwrap().len(), count, "{topic:?}");
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::clock::{EpochMs, since_boot};
+use crate::config::topic_scope::TopicScope;
 use crate::domain::stamp::Stamp;
 use crate::remoting::stored;
 use crate::store::{Hold, KeyRequest, Mark, Origin, TimerId, split_keys, unique_key_hash};
 use crate::timers::export_format::{self, ImportedMessage};
-use crate::timers::topic_scope::TopicScope;
 
 /// A line in `expired/`.
 #[derive(Debug, Clone)]

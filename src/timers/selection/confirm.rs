@@ -68,7 +68,7 @@ struct Matches {
 impl Confirm<'_> {
     /// The progress before the first step.
     pub(crate) fn start(&self) -> Progress {
-        let total = self.timers.store.pending();
+        let total = self.timers.scan_size(self.selection);
         Progress { is_confirm: true, ..Progress::new(self.pin.log_end(), Some(self.pin), total) }
     }
 
@@ -254,10 +254,14 @@ impl TimerService {
         }
         let mut timers = self.by_local_ids(ids).await?;
         let known: HashSet<_> = timers.iter().map(|it| it.local_id).collect();
-        let criteria = &selection.criteria;
-        timers.retain(|timer| match &timer.record {
-            Some(record) => criteria.matches(&record.held.hold),
-            None => timer.details().is_none_or(|details| criteria.matches_completed(details)),
+        let Selection { filter, criteria } = selection;
+        // The caller names the preview, which may be of another topic.
+        timers.retain(|timer| match timer.record.as_ref().map(|it| &it.held.hold) {
+            Some(hold) => filter.has_topic(&hold.lane.topic) && criteria.matches(hold),
+            None => timer.details().is_none_or(|it| {
+                (it.topic.is_empty() || filter.has_topic(&it.topic))
+                    && criteria.matches_completed(it)
+            }),
         });
         timers.extend(ids.iter().filter(|id| !known.contains(id)).map(|id| Timer::forgotten(*id)));
         Ok(timers)

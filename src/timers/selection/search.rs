@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Selection;
 use crate::clock::EpochMs;
+use crate::config::topic_scope::TopicScope;
 use crate::store::{
     Found, Hold, LookupError, Loss, Lsn, Place, PreviewId, RecordTest, RequestId, Search,
     SearchPosition, SearchStep,
@@ -140,21 +141,33 @@ pub(super) fn search_of(selection: &Selection) -> Search {
 }
 
 impl TimerService {
-    /// A finished count of one topic or of all, which reads no file.
-    pub(crate) fn count_topic(&self, topic: Option<&[u8]>) -> Result<Progress, LookupError> {
+    fn count_pending(&self, topics: &TopicScope) -> Result<u64, LookupError> {
         let times = EpochMs::MIN..EpochMs::MAX;
         let counts = self
             .store
             .current()
-            .due_histogram(|it| it.forecast(topic, std::slice::from_ref(&times)))?;
-        let total: u64 = counts.into_iter().sum();
+            .due_histogram(|it| it.forecast(topics, std::slice::from_ref(&times)))?;
+        Ok(counts.into_iter().sum())
+    }
+
+    /// How many messages a search passes, as far as its caller may see them.
+    pub(super) fn scan_size(&self, selection: &Selection) -> u64 {
+        match &selection.filter.scope {
+            TopicScope::All => self.store.pending(),
+            scope => self.count_pending(scope).unwrap_or_default(),
+        }
+    }
+
+    /// A finished count, which reads no file.
+    pub(crate) fn count_topics(&self, topics: &TopicScope) -> Result<Progress, LookupError> {
+        let total = self.count_pending(topics)?;
         let progress = Progress::new(Lsn(0), None, total);
         Ok(Progress { stage: Stage::Finished, matched: total, scanned: total, ..progress })
     }
 
-    pub(crate) fn begin_search(&self) -> Result<Progress, LookupError> {
+    pub(crate) fn begin_search(&self, selection: &Selection) -> Result<Progress, LookupError> {
         self.store.recovered_end().ok_or(LookupError::NotReady)?;
-        Ok(Progress::new(self.store.log_end(), None, self.store.pending()))
+        Ok(Progress::new(self.store.log_end(), None, self.scan_size(selection)))
     }
 
     /// `selection` has a topic. `handover_mark` is the journal's, from before this call.
@@ -166,7 +179,7 @@ impl TimerService {
     ) -> Result<Progress, LookupError> {
         let begun = self.store.current().begin_preview(request, &selection.filter)?;
         let pin = PreviewPin::new(begun, handover_mark);
-        Ok(Progress::new(pin.log_end(), Some(pin), self.store.pending()))
+        Ok(Progress::new(pin.log_end(), Some(pin), self.scan_size(selection)))
     }
 
     /// Whether the preview still says which messages this proxy has: the store has followed it, and

@@ -8,7 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::api::undo::{MAX_ENDINGS, SavedCancel, SavedCancels};
+use crate::api::undo::{MAX_ENDINGS, MAX_LISTED_CANCELS, SavedCancel, SavedCancels};
+use crate::config::topic_scope::TopicScope;
 use crate::disk::access;
 use crate::transfer::lines::MAX_PAGE_BYTES;
 use crate::util::line_reader::LineReader;
@@ -39,19 +40,24 @@ fn names_in(dir: &Path) -> io::Result<Vec<BackupName>> {
     Ok(names)
 }
 
-pub(super) fn list(dir: &Path) -> io::Result<SavedCancels> {
+pub(super) fn list(dir: &Path, scope: &TopicScope) -> io::Result<SavedCancels> {
     let mut by_id = BTreeMap::new();
     for BackupName { at, file, id } in names_in(dir)? {
         let id = format!("{id:016x}");
         let first = || (SavedCancel { id: id.clone(), at, topic: None, files: 0 }, file);
         by_id.entry(id.clone()).or_insert_with(first).0.files += 1;
     }
-    let mut saved = SavedCancels { cancels: by_id.values().map(|(it, _)| it.clone()).collect() };
-    saved.keep_latest();
-    for cancel in &mut saved.cancels {
-        cancel.topic = topic_in(&dir.join(&by_id[&cancel.id].1));
-    }
-    Ok(saved)
+    let mut all = Vec::from_iter(by_id.into_values());
+    all.sort_by(|(a, _), (b, _)| b.at.cmp(&a.at));
+    let with_topics =
+        all.into_iter().map(|(it, file)| SavedCancel { topic: topic_in(&dir.join(file)), ..it });
+    let visible = with_topics.filter(|it| is_visible(it.topic.as_deref(), scope));
+    Ok(SavedCancels { cancels: visible.take(MAX_LISTED_CANCELS).collect() })
+}
+
+/// A file whose topic cannot be read is only for operators.
+fn is_visible(topic: Option<&str>, scope: &TopicScope) -> bool {
+    topic.map_or(!scope.is_limited(), |topic| scope.contains(topic.as_bytes()))
 }
 
 /// All messages of a bulk cancel have one topic.
@@ -72,11 +78,20 @@ pub(super) struct BackupReader {
 }
 
 impl BackupReader {
-    /// Opens the file at this position among those of a cancel, if there is one.
-    pub(super) fn open(dir: &Path, id: u64, position: usize) -> io::Result<Option<Self>> {
+    /// Opens the file at this position among those of a cancel, if there is one in scope.
+    pub(super) fn open(
+        dir: &Path,
+        id: u64,
+        position: usize,
+        scope: &TopicScope,
+    ) -> io::Result<Option<Self>> {
         let mut names = names_in(dir)?.into_iter().filter(|it| it.id == id).skip(position);
         let Some(name) = names.next() else { return Ok(None) };
-        let lines = LineReader::new(access::open(&dir.join(name.file))?)?;
+        let path = dir.join(name.file);
+        if !is_visible(topic_in(&path).as_deref(), scope) {
+            return Ok(None);
+        }
+        let lines = LineReader::new(access::open(&path)?)?;
         Ok(Some(Self { lines, has_next_file: names.next().is_some() }))
     }
 
@@ -112,15 +127,24 @@ mod tests {
         }
         let show = |it: &SavedCancel| format!("{} {} {:?} {}", it.id, it.at, it.topic, it.files);
         assert_eq!(
-            Vec::from_iter(list(dir.path()).unwrap().cancels.iter().map(show)),
+            Vec::from_iter(list(dir.path(), &TopicScope::All).unwrap().cancels.iter().map(show)),
             [
                 "00000000000000cd 2027-01-09T08:00:00.000Z None 1",
                 "00000000000000ab 2027-01-08T20:00:00.000Z Some(\"Orders\") 2",
             ]
         );
-        let open = |position| BackupReader::open(dir.path(), 0xab, position).unwrap();
+        let open =
+            |position| BackupReader::open(dir.path(), 0xab, position, &TopicScope::All).unwrap();
         let has_next = [0, 1, 2].map(|position| open(position).map(|it| it.has_next_file));
         assert_eq!(has_next, [Some(true), Some(false), None]);
         assert_eq!(open(1).unwrap().next_page().unwrap(), [Bytes::from("second")]);
+        for (topic, count) in [("Orders", 1), ("Bills", 0)] {
+            let scope = TopicScope::one(topic);
+            assert_eq!(list(dir.path(), &scope).unwrap().cancels.len(), count);
+            assert_eq!(
+                BackupReader::open(dir.path(), 0xab, 0, &scope).unwrap().iter().count(),
+                count
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::api::problem::Problem;
 use crate::api::selection::{SelectionQuery, WithSelection};
 use crate::api::transfer::ExportQuery;
 use crate::api::{header, path};
+use crate::config::topic_scope::TopicScope;
 use crate::peers::ScopeSnapshot;
 
 #[derive(Clone)]
@@ -34,9 +35,10 @@ impl PartRequest {
     pub(super) async fn run_here(
         self,
         api: &AdminServices,
+        topics: &TopicScope,
         scope: Option<ScopeSnapshot>,
     ) -> PartResponse {
-        let page = read_page(api, self.0.selection, self.0.rest).await;
+        let page = read_page(api, topics, self.0.selection, self.0.rest).await;
         let scope = scope.as_ref().map(ScopeSnapshot::finish);
         let ownership = hash_ownership(&api.peers.process, &api.ownership_mark(), scope.as_ref());
         PartResponse { store: api.peers.store.clone(), scope, ownership, page }

@@ -310,7 +310,7 @@ fn a_lookup_does_not_wait_for_the_history_of_a_queue() {
     };
     assert!(is_list_complete(HistoryQuery::default()));
     let (end, at_ms) = (End::Cancelled, 0..i64::MAX);
-    let filter = HistoryFilter { end, ended_as: None, topic: None, at_ms, before: None };
+    let filter = HistoryFilter { end, ended_as: None, topics: <_>::default(), at_ms, before: None };
     assert!(!is_list_complete(HistoryQuery::recent(filter)));
 
     world.run_for(3 * delay);

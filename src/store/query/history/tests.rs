@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::oneshot;
 
 use super::file_filters::history_path;
+use bytes::Bytes;
+
 use super::*;
 use crate::clock::ManualClock;
 use crate::disk::Disk;
@@ -102,7 +104,13 @@ impl HistoryTest for CountDecoded {
 
 fn deliveries_in(at_ms: Range<EpochMs>) -> HistoryQuery {
     let end = End::Delivered;
-    HistoryQuery::recent(HistoryFilter { end, ended_as: None, topic: None, at_ms, before: None })
+    HistoryQuery::recent(HistoryFilter {
+        end,
+        ended_as: None,
+        topics: <_>::default(),
+        at_ms,
+        before: None,
+    })
 }
 
 #[test]

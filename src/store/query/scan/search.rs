@@ -277,7 +277,9 @@ impl RunningStep<'_> {
                 }
                 let due_ms = &self.search.filter.due_ms;
                 if state.slot.end_ms() <= due_ms.start || state.slot.start_ms >= due_ms.end {
-                    self.result.scanned += state.messages;
+                    if !self.search.filter.scope.is_limited() {
+                        self.result.scanned += state.messages;
+                    }
                     continue;
                 }
                 let before = Lsn(position.before);
@@ -354,11 +356,15 @@ impl RunningStep<'_> {
     /// `batch` is in file order. `file` is 0 for one segment of the timerlog.
     fn visit(&mut self, file: u32, lanes: &[LaneKey], batch: &[SlotEntry]) -> io::Result<()> {
         self.start_clock();
-        self.result.scanned += batch.len() as u64;
         let (finder, search) = (self.finder, self.search);
         let mut entries = Vec::new();
         for entry in batch {
             let Some(lane) = lanes.get(entry.lane as usize) else { continue };
+            // The progress must not count what the caller may not see.
+            if !search.filter.scope.contains(&lane.topic) {
+                continue;
+            }
+            self.result.scanned += 1;
             if search.filter.matches(entry.due_ms, lane) && self.is_current(lane) {
                 let (position, len) = (entry.key(), entry.len);
                 let home = Home { file, scaled_offset: entry.offset_units };
