@@ -14,6 +14,7 @@ mod reverse_proxy;
 mod search;
 mod selection;
 mod series;
+mod team;
 mod translations;
 
 use serde_json::{Value, json};
@@ -37,6 +38,7 @@ const BILLS: &str = "Bills";
 const FULL_TOKEN: &str = "full-0123456789abcdef";
 const READ_TOKEN: &str = "read-0123456789abcdef";
 const APP_TOKEN: &str = "app-0123456789abcdef";
+const TEAM_TOKEN: &str = "team-0123456789abcdef";
 const ENTER: &str = "\u{e007}";
 const ROWS: &str = "#messages tbody tr";
 const BANNERS: &str = ".condition, .notice";
@@ -79,7 +81,8 @@ impl Console {
             settings.flags.extend(flags.iter().map(|flag| flag.replace("NAME", name)));
             if has_tokens {
                 let tokens = format!(
-                    "ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\nshop app {APP_TOKEN} {ORDERS}\n"
+                    "ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\nshop app {APP_TOKEN} {ORDERS}\n\
+                     orders team {TEAM_TOKEN} {ORDERS}\n"
                 );
                 settings.set_file_flag("--admin-token-file", "tokens", &tokens);
             }

@@ -23,6 +23,12 @@ export const SEVERITIES = {
   info: { tone: "neutral", label: "Note" },
 };
 
+/** A team gets these in place of a remedy that it cannot apply. @type {Text[]} */
+const TEAM_REMEDIES = [
+  "Ask the operator of the proxy.",
+  "Stop its producer, cancel messages, or ask the operator of the proxy to raise the quota.",
+];
+
 /** What the operator has expanded stays so after a refresh. @type {Set<string>} */
 const expanded = new Set();
 
@@ -95,7 +101,8 @@ function extent(condition) {
 
 /** @param {Condition} condition */
 function remedy(condition) {
-  const parts = conditionTexts(condition).remedy.split("`");
+  const forTeam = TEAM_REMEDIES.find((it) => it === condition.remedy);
+  const parts = (forTeam ? t(forTeam) : conditionTexts(condition).remedy).split("`");
   return html("p", { class: "remedy" }, ...parts.map((it, index) => (index % 2 ? html("code", {}, it) : prose(it))));
 }
 

@@ -33,6 +33,9 @@ const PAGES = [
   { name: "audit", label: "Audit log", create: auditView },
 ];
 
+/** Brokers, peers and journals are not a team's. */
+const pages = () => PAGES.filter((it) => !access?.team || it.name !== "cluster");
+
 const header = document.getElementById("header");
 const main = document.getElementById("main");
 /** @type {View} */
@@ -60,9 +63,11 @@ function renderHeader(current) {
   document.title = `${t(current.label)} · Timer proxy`;
   header?.replaceChildren(
     html("h1", {}, "Timer proxy"),
-    html("nav", {}, ...PAGES.map(link)),
+    html("nav", {}, ...pages().map(link)),
     toolbar(
       access?.readOnly && badge("warning", t("Read-only")),
+      access?.team &&
+        html("span", { id: "team", title: access.topics?.join(", ") }, t("Team {who}", { who: access.who })),
       setting("zone", t("Time zone"), { "": t("Local time"), UTC: "UTC" }, isUtc() ? "UTC" : "", setZone),
       setting("language", "Language / 语言", { en: "English", "zh-CN": "简体中文" }, language(), setLanguage),
       hasToken() && button(t("Sign out"), { "data-action": "sign-out", title: access?.who }, signOut),
@@ -83,12 +88,12 @@ async function start() {
 
 function show() {
   const { view: name, query } = currentRoute();
-  const page = PAGES.find((it) => it.name === name) ?? OVERVIEW;
+  const page = pages().find((it) => it.name === name) ?? OVERVIEW;
   const place = focusedPlace();
   renderHeader(page);
   if (!access) return;
-  if (access.topics) {
-    const text = t("The token {who} is for an application. Sign out, and use a read or full token.", {
+  if (access.topics && !access.team) {
+    const text = t("The token {who} is for an application. Sign out, and use a team, read or full token.", {
       who: access.who,
     });
     main?.replaceChildren(notice("bad", text));

@@ -3,7 +3,7 @@
 /** @import {ActiveOverride, Broker, OverrideSet, SeriesPause, Topic} from "./types.js" */
 /** @import {Child} from "./dom.js" */
 
-import { changeButton, get, getStatus, queryString, request } from "./api.js";
+import { access, changeButton, get, getStatus, operatorButton, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, present, prose, select, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
@@ -252,7 +252,7 @@ async function openRedirect(from) {
 }
 
 /** @param {string} from */
-export const redirectButton = (from) => changeButton(t("Redirect"), "redirect", () => openRedirect(from));
+export const redirectButton = (from) => operatorButton(t("Redirect"), "redirect", () => openRedirect(from));
 
 /** @param {string} from */
 export function removeRedirectButton(from) {
@@ -283,9 +283,8 @@ function brokerOverrides({ broker, redirectedTo, forced, why }) {
   if (!redirectedTo) return [];
   const target = t(forced ? "to {broker}, without a lease" : "to {broker}", { broker: redirectedTo });
   const text = why && !forced ? `${target} (${broker}: ${why})` : target;
-  return [
-    { kind: t("Redirected"), name: broker, text, actions: [redirectButton(broker), removeRedirectButton(broker)] },
-  ];
+  const actions = access?.team ? [] : [redirectButton(broker), removeRedirectButton(broker)];
+  return [{ kind: t("Redirected"), name: broker, text, actions }];
 }
 
 /** The kinds that the topics and brokers do not have. @param {ActiveOverride} override @returns {Override[]} */

@@ -3,7 +3,7 @@
 /** @import {Bar, Responses, View} from "./types.js" */
 /** @import {Text} from "./i18n.js" */
 
-import { get } from "./api.js";
+import { access, get } from "./api.js";
 import { barChart, lineChart } from "./chart.js";
 import { dim, field, html, select } from "./dom.js";
 import { HOUR, SECOND, UNITS, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
@@ -153,7 +153,8 @@ export function overviewView(query) {
     forecast.reset();
   });
   new ResizeObserver(() => requestAnimationFrame(() => [activity, forecast].forEach((it) => it.redraw()))).observe(
-    activity.element,
+    forecast.element,
   );
-  return [overridesPanel(), activity, forecast];
+  // The last hour is sampled for all topics together.
+  return access?.team ? [overridesPanel(), forecast] : [overridesPanel(), activity, forecast];
 }

@@ -470,8 +470,12 @@ export const zh = {
   "Without the messages that are known only to {proxies}.": "不含仅记录在 {proxies} 上的消息。",
   "A standby delivers its messages.": "其消息由备用定时代理投递。",
   "No standby": "无备用定时代理",
-  "The token {who} is for an application. Sign out, and use a read or full token.":
-    "令牌 {who} 仅供应用使用。请退出，并改用 read 或 full 令牌。",
+  "The token {who} is for an application. Sign out, and use a team, read or full token.":
+    "令牌 {who} 仅供应用使用。请退出，并改用 team、read 或 full 令牌。",
+  "Team {who}": "团队 {who}",
+  "Ask the operator of the proxy.": "请联系定时代理的运维人员。",
+  "Stop its producer, cancel messages, or ask the operator of the proxy to raise the quota.":
+    "请停止它的生产者、取消部分消息，或请定时代理的运维人员提高配额。",
   "The history has left out some keys or the tag, because of their length.":
     "部分 Key 或 Tag 过长，未保存在历史记录中。",
   "Retry all": "全部重试",
