@@ -25,6 +25,7 @@ mod selections;
 pub(super) mod sender;
 pub(super) mod series;
 mod shared_topics;
+mod teams;
 mod transactions;
 mod undo;
 mod upgrade;
