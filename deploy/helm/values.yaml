@@ -85,6 +85,8 @@ monitoring:
   # These two need the Prometheus Operator.
   serviceMonitor: false
   prometheusRule: false
+  # If the token file has a team: a Secret whose key "token" has a read token for the ServiceMonitor.
+  tokenSecret: ""
   # The labels by which your Prometheus selects them.
   labels: {}
   # A ConfigMap for Grafana's dashboard sidecar.

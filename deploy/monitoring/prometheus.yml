@@ -13,8 +13,10 @@ rule_files:
 #         - targets: [localhost:9093]
 
 scrape_configs:
-  # TimerProxyDown selects this job name. /metrics needs no token.
+  # TimerProxyDown selects this job name.
   - job_name: rocketmq-timer-proxy
+    # If the token file has a team, /metrics needs a read token.
+    # authorization: { credentials_file: /etc/prometheus/timer-proxy-token }
     static_configs:
       # The --admin address of every proxy.
       - targets: ["10.0.0.7:9878", "10.0.0.8:9878"]

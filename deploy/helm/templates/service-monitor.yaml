@@ -15,6 +15,10 @@ spec:
   endpoints:
     - port: admin
       interval: 15s
+      {{- with .Values.monitoring.tokenSecret }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- end }}
       {{- if .Values.tls.peers }}
       scheme: https
       tlsConfig:
