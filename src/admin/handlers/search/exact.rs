@@ -35,7 +35,7 @@ pub(super) async fn look_up(
     let is_only_id = query.topic.is_none()
         && query.name != Some(true)
         && looks_like_id(&query.text)
-        && call.check_is_operator("search without a topic").is_err();
+        && call.check_is_not_application("search without a topic").is_err();
     let (mut all, mut failures) = combine(readings(api, call, query, is_only_id).await);
     let exact = !all.body.found.messages.is_empty();
     let mut searched = if is_only_id { Searched::Ids } else { Searched::Whole };

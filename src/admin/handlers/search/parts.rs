@@ -56,8 +56,8 @@ enum Stage {
 /// The route of a selection is closed to applications, which must not list messages.
 pub(super) fn is_possible(call: &ApiCall, query: &FindQuery) -> bool {
     query.exact != Some(true)
-        && call.check_is_operator("list messages").is_ok()
-        && parse_selection(&selection_of(query), 0).is_ok()
+        && call.check_is_not_application("list messages").is_ok()
+        && parse_selection(&selection_of(query), &call.scope, 0).is_ok()
 }
 
 fn selection_of(query: &FindQuery) -> SelectionQuery {
@@ -100,7 +100,7 @@ impl PartSearch {
         call: &ApiCall,
         query: &FindQuery,
     ) -> Result<Merged<FindResult>, Problem> {
-        call.check_is_operator("search for parts of keys and names")?;
+        call.check_is_not_application("search for parts of keys and names")?;
         // Otherwise each step would wait for a silent peer again.
         let mut call = call.clone();
         call.peers.skip_suspects();
