@@ -206,7 +206,7 @@ async fn check_format(
     let lines = list.iter().zip(results);
     let unknown: Vec<_> = lines.filter(|(_, it)| it.results.is_empty() && !it.many).collect();
     let matched = list.len() - unknown.len();
-    let may_lack_topic = topic.is_none() && matched == 0 && !call.scope.is_limited();
+    let may_lack_topic = topic.is_none() && matched == 0 && !call.is_application;
     if may_lack_topic
         && let Some((name, _)) = unknown.first()
         && is_key(api, call, None, &name.text).await

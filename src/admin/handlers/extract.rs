@@ -45,7 +45,7 @@ pub(crate) struct ApiCall {
     pub(super) fence: Option<FenceToken>,
     /// The topics of the caller's token.
     pub(super) scope: TopicScope,
-    is_application: bool,
+    pub(super) is_application: bool,
     pub(super) peers: FanOut,
     /// The request to forward. Handlers add the body.
     pub(super) request: Request,

@@ -17,6 +17,8 @@ pub(super) const FULL_TOKEN: &str = "full-0123456789abcdef";
 const READ_TOKEN: &str = "read-0123456789abcdef";
 const APP_TOKEN: &str = "app-0123456789abcdef";
 const OTHER_APP_TOKEN: &str = "other-0123456789abcdef";
+const TEAM_TOKEN: &str = "team-0123456789abcdef";
+const OTHER_TEAM_TOKEN: &str = "other-team-0123456789abcdef";
 
 #[derive(Default)]
 pub(super) struct Reply {
@@ -29,7 +31,8 @@ pub(super) struct Reply {
 pub(super) fn token_file() -> String {
     format!(
         "operator full {FULL_TOKEN}\nviewer read {READ_TOKEN}\nshop app {APP_TOKEN} {TOPIC}\n\
-         billing app {OTHER_APP_TOKEN} Bills\n"
+         billing app {OTHER_APP_TOKEN} Bills\norders team {TEAM_TOKEN} Ord*\n\
+         bills team {OTHER_TEAM_TOKEN} Bill*\n"
     )
 }
 
@@ -38,6 +41,8 @@ pub(super) fn token_of(column: Column) -> &'static str {
         Column::ReadToken => READ_TOKEN,
         Column::AppToken => APP_TOKEN,
         Column::OtherAppToken => OTHER_APP_TOKEN,
+        Column::TeamToken => TEAM_TOKEN,
+        Column::OtherTeamToken => OTHER_TEAM_TOKEN,
         _ => FULL_TOKEN,
     }
 }

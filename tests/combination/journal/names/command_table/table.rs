@@ -21,6 +21,8 @@ pub(super) enum Column {
     ReadToken,
     AppToken,
     OtherAppToken,
+    TeamToken,
+    OtherTeamToken,
 }
 
 /// The columns in which the request is spelled correctly and has a full token.
@@ -36,7 +38,13 @@ pub(super) const KINDS_OF_TARGET: [Column; 9] = [
     Column::RegisteredAgain,
 ];
 const MISSPELLINGS: [Column; 2] = [Column::MisspelledTopic, Column::MisspelledName];
-pub(super) const TOKENS: [Column; 3] = [Column::ReadToken, Column::AppToken, Column::OtherAppToken];
+pub(super) const TOKENS: [Column; 5] = [
+    Column::ReadToken,
+    Column::AppToken,
+    Column::OtherAppToken,
+    Column::TeamToken,
+    Column::OtherTeamToken,
+];
 
 pub(super) struct Row {
     pub(super) section: &'static str,
