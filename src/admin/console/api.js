@@ -9,6 +9,8 @@ import { t } from "./i18n.js";
 const TOKEN = "token";
 /** A proxy waits up to 35 s for a peer. */
 const TIMEOUT_MS = 45_000;
+/** With these, a reverse proxy says that it got no response. */
+const GATEWAY_ERRORS = [502, 504];
 
 /** @typedef {Record<string, string | null | undefined>} Query */
 
@@ -68,21 +70,23 @@ export function getStatus() {
   return sharedStatus;
 }
 
-/** @returns {never} */
-function failWithoutResponse() {
-  throw new ApiError(0, t("The proxy did not respond."));
-}
+/** @param {string} method @returns {() => never} */
+const failWithoutResponse = (method) => () => {
+  const text =
+    method === "GET" ? "The proxy did not respond." : "The proxy did not respond. The change may have taken effect.";
+  throw new ApiError(0, t(text));
+};
 
 /** @template T @param {string} method @param {string} path @param {unknown} [body] @returns {Promise<T>} */
 export async function request(method, path, body) {
   const response = await send(method, path, JSON.stringify(body));
-  return response.json().catch(failWithoutResponse);
+  return response.json().catch(failWithoutResponse(method));
 }
 
 /** Returns the result of each id, and the proxies that gave none. @param {string[]} ids */
 export async function bulkCancel(ids) {
   const response = await send("POST", "timers/cancel?format=lines", ids.join("\n"));
-  const text = await response.text().catch(failWithoutResponse);
+  const text = await response.text().catch(failWithoutResponse("POST"));
   const lines = [...text.matchAll(/^(\S+) (.+)$/gm)];
   return {
     results: new Map(lines.map(([, result, id]) => [id, result])),
@@ -94,7 +98,7 @@ export async function bulkCancel(ids) {
 export async function exportPage(query) {
   const response = await send("GET", `export/group${queryString(query)}`);
   return {
-    lines: await response.text().catch(failWithoutResponse),
+    lines: await response.text().catch(failWithoutResponse("GET")),
     next: response.headers.get("x-timer-proxy-next") ?? "",
     isPartial: response.headers.has("x-timer-proxy-partial"),
   };
@@ -109,9 +113,10 @@ async function send(method, path, body) {
       headers: { "x-timer-proxy-console": "1", ...(token && { authorization: `Bearer ${token}` }) },
       body,
       signal: AbortSignal.timeout(TIMEOUT_MS),
-    }).catch(failWithoutResponse);
+    }).catch(failWithoutResponse(method));
     if (response.ok) return response;
     const json = await response.json().catch(() => null);
+    if (!json?.detail && GATEWAY_ERRORS.includes(response.status)) failWithoutResponse(method)();
     if (response.status !== 401) {
       throw new ApiError(response.status, json?.detail ?? `HTTP ${response.status}`, json ?? {});
     }

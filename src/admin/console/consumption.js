@@ -8,7 +8,7 @@ import { get } from "./api.js";
 import { badge, dim, html, table } from "./dom.js";
 import { formatTime } from "./format.js";
 import { t } from "./i18n.js";
-import { Panel } from "./panel.js";
+import { Panel, SLOW_REFRESH_MS } from "./panel.js";
 
 /** @type {Record<WhyUnknown["cause"], Text>} */
 const CAUSES = {
@@ -92,6 +92,12 @@ function deliveryParts(delivery) {
   return [time && html("h4", {}, t("Run of {time}", { time })), ...groupList(delivery)];
 }
 
+/** @param {DeliveryReport[]} deliveries @returns {Child[]} */
+export const deliveryList = (deliveries) => [
+  ...deliveries.flatMap(deliveryParts),
+  dim(t("An offset that has passed a message does not prove that it was handled.")),
+];
+
 /** With the groups to which it applies. @param {Finding | undefined} finding */
 export function findingBadge(finding) {
   if (!finding) return undefined;
@@ -100,7 +106,7 @@ export function findingBadge(finding) {
   return html("span", { class: "finding" }, badge(tone, t(text)), " ", groups);
 }
 
-/** Nothing if no group shows a problem. @param {DeliveryReport[]} deliveries */
+/** Nothing if no group shows a problem. @param {Pick<DeliveryReport, "finding">[]} deliveries */
 export function worstFinding(...deliveries) {
   const findings = deliveries.flatMap((it) => it.finding ?? []);
   return findingBadge(Object.keys(FINDINGS).flatMap((kind) => findings.filter((it) => it.kind === kind))[0]);
@@ -115,15 +121,13 @@ export function consumptionSection({ id, delivered, series }, onLoad) {
   const panel = new Panel({
     id: "consumption",
     heading: [html("h3", {}, t("After the delivery"))],
+    periodMs: SLOW_REFRESH_MS,
     load: async () => {
       const consumption = await get("consumption", { id });
       onLoad?.(consumption.deliveries);
       return consumption;
     },
-    render: ({ deliveries }) => [
-      ...deliveries.flatMap(deliveryParts),
-      dim(t("An offset that has passed a message does not prove that it was handled.")),
-    ],
+    render: ({ deliveries }) => deliveryList(deliveries),
   });
   panel.refresh();
   return panel.element;

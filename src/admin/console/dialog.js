@@ -2,6 +2,7 @@
 
 /** @import {Child} from "./dom.js" */
 
+import { addDialogEntry } from "./dialog-history.js";
 import { button, html, notice, present } from "./dom.js";
 import { focusedPlace, restoreFocus } from "./focus.js";
 import { t } from "./i18n.js";
@@ -22,6 +23,14 @@ import { t } from "./i18n.js";
 /** @param {unknown} error */
 export const errorText = (error) => (error instanceof Error ? error.message : String(error));
 
+/** So that typing replaces its value. @param {Element} content */
+function focusFirstField(content) {
+  const fields = content.querySelectorAll(":is(input, select, textarea):enabled:not([readonly])");
+  const first = [...fields].find((it) => it.getClientRects().length > 0);
+  if (first instanceof HTMLElement) first.focus();
+  if (first instanceof HTMLInputElement) first.select();
+}
+
 /** Resolves when the dialog has closed. @param {DialogOptions} options @returns {Promise<void>} */
 export function openDialog({ title, content, id, submitLabel, isDestructive, isRequired, progress, onOpen, submit }) {
   const opener = focusedPlace();
@@ -32,7 +41,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   const controls = html("fieldset", {}, body, failure, html("menu", {}, !isRequired && close, submit && confirm));
   const heading = html("h2", {}, title);
   const form = html("form", {}, heading, progress, controls);
-  const dialog = html("dialog", { id, "aria-label": title }, form);
+  const dialog = html("dialog", { id, class: isRequired ? "required" : undefined, "aria-label": title }, form);
 
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
@@ -55,12 +64,18 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
       if (focused instanceof HTMLElement) focused.focus();
     }
   });
+  form.addEventListener("keydown", (event) => {
+    // The Enter that has opened the dialog must not confirm it. Nothing is typed into a checkbox.
+    const isAccidental = event.repeat || (event.target instanceof Element && event.target.matches("[type=checkbox]"));
+    if (event.key === "Enter" && isAccidental) event.preventDefault();
+  });
   dialog.addEventListener("cancel", (event) => {
     if (controls.disabled || isRequired) event.preventDefault();
   });
   document.body.append(dialog);
   dialog.showModal();
-  dialog.querySelector("input")?.select();
+  addDialogEntry();
+  focusFirstField(body);
   onOpen?.(confirm);
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
@@ -71,5 +86,5 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   });
 }
 
-/** Makes the page load its data again. */
+/** Makes the page and its dialogs load their data again. */
 export const notifyChanged = () => document.dispatchEvent(new Event("proxy-changed"));

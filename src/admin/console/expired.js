@@ -3,12 +3,14 @@
 /** @import {ExpiredHandled, ExpiredTopic, Merged, Responses} from "./types.js" */
 /** @import {Column} from "./dom.js" */
 
+import { ageLabel } from "./age.js";
 import { ApiError, changeButton, get, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { button, dim, html, notice, present, table, toolbar } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, missingProxies } from "./panel.js";
+import { messagesLink, navigate } from "./route.js";
 
 /** @param {ExpiredHandled} result */
 function resultNotices(result) {
@@ -38,6 +40,11 @@ async function deliver(topic) {
       if (!result.more || result.remaining >= remainingBefore) return resultNotices({ ...result, ...total });
       remainingBefore = result.remaining;
     }
+  } catch (error) {
+    if (total.queued === 0) throw error;
+    // The dialog stays open for another attempt, which does not count these again.
+    const queued = t("Queued for delivery: {messages}.", { messages: messageCount(total.queued) });
+    throw new Error(`${queued} ${errorText(error)}`, { cause: error });
   } finally {
     notifyChanged();
   }
@@ -69,6 +76,7 @@ function confirmDiscard(topic, title, preview) {
   return openDialog({
     title,
     content: [
+      ageLabel(Date.now()),
       notice("warning", t("This deletes {messages} for good.", { messages: messageCount(preview.count ?? 0) })),
       proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
     ],
@@ -92,12 +100,24 @@ function discardButton(topic) {
   );
 }
 
+/** @param {string} topic */
+function listLink(topic) {
+  const link = messagesLink(topic, { topic, state: "expired" });
+  // The list may be the view behind the dialog, and the browser would then do nothing.
+  link.addEventListener("click", (event) => {
+    if (link.hash !== location.hash) return;
+    event.preventDefault();
+    navigate(link.hash);
+  });
+  return link;
+}
+
 /** @param {Responses["expired"]} expired */
 function render({ topics, unreadable }) {
   if (topics.length === 0 && unreadable === 0) return [dim(t("No expired message is saved."))];
   /** @type {Column<ExpiredTopic>[]} */
   const columns = [
-    { label: t("Topic"), cell: (it) => it.topic },
+    { label: t("Topic"), cell: (it) => listLink(it.topic) },
     { label: t("Messages"), kind: "number", cell: (it) => formatNumber(it.messages) },
     { label: t("First due"), kind: "time", cell: (it) => formatTime(it.firstDueMs) },
     { label: t("Last due"), kind: "time", cell: (it) => formatTime(it.lastDueMs) },
@@ -110,13 +130,10 @@ function render({ topics, unreadable }) {
   ];
 }
 
-async function openExpired() {
+function openExpired() {
   const panel = new Panel({ id: "expired", load: () => get("expired"), render });
-  const refresh = () => panel.refresh();
-  document.addEventListener("proxy-changed", refresh);
-  refresh();
-  await openDialog({ id: "expired-dialog", title: t("Expired messages"), content: [panel.element] });
-  document.removeEventListener("proxy-changed", refresh);
+  panel.refresh();
+  return openDialog({ id: "expired-dialog", title: t("Expired messages"), content: [panel.element] });
 }
 
 export const expiredButton = () => button(t("Deliver or discard"), { "data-action": "expired" }, openExpired);

@@ -1,4 +1,4 @@
-// Starts the console: the header, the current view, and its periodic refresh.
+// Starts the console: the header and the current view.
 
 /** @import {View} from "./types.js" */
 /** @import {Text} from "./i18n.js" */
@@ -6,6 +6,7 @@
 import { access, hasToken, loadAccess, signOut } from "./api.js";
 import { auditView } from "./audit-log.js";
 import { clusterView } from "./cluster.js";
+import { onViewChange } from "./dialog-history.js";
 import { errorText } from "./dialog.js";
 import { badge, button, dim, html, notice, select, toolbar } from "./dom.js";
 import { focusedPlace, restoreFocus } from "./focus.js";
@@ -13,12 +14,11 @@ import { isUtc, setZone } from "./format.js";
 import { language, setLanguage, t } from "./i18n.js";
 import { messagesView } from "./messages.js";
 import { overviewView } from "./overview.js";
+import { startRefreshing } from "./panel.js";
 import { currentRoute, href } from "./route.js";
 import { seriesView } from "./series.js";
 import { statusPanel } from "./status.js";
 import { topicsView } from "./topics.js";
-
-const REFRESH_MS = 5_000;
 
 /** @typedef {{name: string, label: Text, create: (query: Record<string, string>) => View}} Page */
 /** @type {Page} */
@@ -38,11 +38,6 @@ const pages = () => PAGES.filter((it) => !access?.team || it.name !== "cluster")
 
 const header = document.getElementById("header");
 const main = document.getElementById("main");
-/** @type {View} */
-let panels = [];
-
-/** @param {boolean} isPeriodic */
-const refresh = (isPeriodic) => panels.forEach((it) => it.refresh(isPeriodic));
 
 /** @param {string} name @param {string} label @param {Record<string, string>} options @param {string} value @param {(value: string) => void} save */
 function setting(name, label, options, value, save) {
@@ -101,18 +96,13 @@ function show() {
   }
   // A dialog belongs to the view that opened it.
   document.querySelectorAll("dialog").forEach((it) => it.close());
-  panels = [statusPanel(page !== OVERVIEW), ...page.create(query)];
+  const panels = [statusPanel(page !== OVERVIEW), ...page.create(query)];
   main?.replaceChildren(...panels.map((it) => it.element));
-  refresh(false);
+  panels.forEach((it) => it.refresh());
   restoreFocus(place);
 }
 
-addEventListener("hashchange", show);
-document.addEventListener("proxy-changed", () => refresh(false));
-setInterval(() => {
-  // A refresh would end a text selection, and is wasted behind a dialog.
-  const isInUse = document.querySelector("dialog") || String(getSelection()) !== "";
-  if (!document.hidden && !isInUse) refresh(true);
-}, REFRESH_MS);
+onViewChange(show);
+startRefreshing();
 show();
 start();

@@ -1,11 +1,11 @@
 // One message: its identifiers, timeline, properties and body.
 
-/** @import {AuditEntry, EndedAs, Message} from "./types.js" */
+/** @import {AuditEntry, EndedAs, Message, Responses} from "./types.js" */
 /** @import {Child} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
 import { actorText, isShownByActor } from "./actors.js";
-import { request } from "./api.js";
+import { get, request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
 import { consumptionSection, worstFinding } from "./consumption.js";
 import { openDialog } from "./dialog.js";
@@ -16,7 +16,7 @@ import { t, translateParts } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { isCompleted, isSkipped, messagePath, orEmpty, ruleText, stateBadge, stateText } from "./message-search.js";
 import { describePause } from "./overrides.js";
-import { Panel, missingProxies } from "./panel.js";
+import { Panel, SLOW_REFRESH_MS, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
 import { escapeName } from "./text.js";
 
@@ -27,9 +27,11 @@ const AUDIT_ENTRIES = 1_000;
 /** @type {Record<EndedAs, Text>} */
 const ENDINGS = {
   replaced: "A replaced message was withdrawn by a later message with the same name.",
-  expired: "An expired message was later than its expiry allows. It is saved until you handle it. {action}",
+  expired:
+    "An expired message was later than its expiry allows. It was saved, to be delivered as a new message or discarded. {action}",
 };
 
+/** Null if it could not be read. @typedef {{log: AuditEntry[] | null, saved: Responses["expired"] | null}} Context */
 /** @typedef {{text: string, isBase64?: boolean, isCut: boolean}} Body */
 
 /** Decompresses a little more than is shown. @param {string} base64 @returns {Promise<Body>} */
@@ -60,6 +62,13 @@ async function readBody({ body, bodyBase64, compressed }) {
 
 /** @param {EndedAs} endedAs */
 export const endingNote = (endedAs) => dim(...translateParts(ENDINGS[endedAs], expiredButton));
+
+/** Saved messages are handled by topic, so their range of due times tells. @param {Message} message @param {Responses["expired"] | null} saved */
+function explainEnding({ endedAs, topic, dueMs = 0 }, saved) {
+  const mayBeSaved = saved?.topics.some((it) => it.topic === topic && it.firstDueMs <= dueMs && dueMs <= it.lastDueMs);
+  if (endedAs !== "expired" || !saved || missingProxies(saved) || mayBeSaved) return endedAs && endingNote(endedAs);
+  return dim(t("It has expired, and is no longer saved. If it was delivered since, a search for its key finds that."));
+}
 
 /** The first clause of `why` repeats `endedAs`. The rest may warn of a possible delivery. @param {Message} message */
 const furtherReason = ({ endedAs, why }) => (endedAs ? why?.split("; ").slice(1).join("; ") : why);
@@ -120,12 +129,23 @@ function contents({ properties }, body) {
   ];
 }
 
-/** @param {Message} message @param {Body | null} body @param {AuditEntry[] | null} log */
-function render(message, body, log) {
+/** @typedef {{finding: Node, section: Node | null}} Consumers */
+
+/** They refresh themselves, so they outlast the renderings of their message. @param {Message} message @param {Map<string, Consumers>} shown */
+function consumersOf(message, shown) {
+  const known = shown.get(message.id);
+  if (known?.section) return known;
   const finding = html("span");
+  const section = consumptionSection(message, (all) => finding.replaceChildren(worstFinding(...all) ?? ""));
+  shown.set(message.id, { finding, section });
+  return { finding, section };
+}
+
+/** @param {Message} message @param {Body | null} body @param {Consumers} consumers @param {Context} context */
+function render(message, body, { finding, section }, { log, saved }) {
   return [
     toolbar(stateBadge(message), finding, ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
-    message.endedAs && endingNote(message.endedAs),
+    explainEnding(message, saved),
     definitions([
       [t("Topic"), message.topic],
       [t("Name"), escapeName(message.name ?? "")],
@@ -144,7 +164,7 @@ function render(message, body, log) {
     html("h3", {}, t("Timeline")),
     timeline(message, log ?? []),
     !log && dim(t("The audit log could not be read, so cancel and reschedule requests are missing.")),
-    consumptionSection(message, (deliveries) => finding.replaceChildren(worstFinding(...deliveries) ?? "")),
+    section,
     ...contents(message, body),
   ];
 }
@@ -158,24 +178,28 @@ async function loadRequests() {
 }
 
 /** Resolves when the dialog has closed. @param {string} id */
-export async function openDetail(id) {
+export function openDetail(id) {
+  /** @type {Map<string, Consumers>} */
+  const consumers = new Map();
   const panel = new Panel({
     id: "message",
+    periodMs: SLOW_REFRESH_MS,
     async load() {
       const [found, log] = await Promise.all([
         orEmpty(request("GET", `${messagePath(id)}?body=true`)),
         loadRequests().catch(() => null),
       ]);
-      return { ...found, bodies: await Promise.all(found.messages.map(readBody)), log };
+      const hasExpired = found.messages.some((it) => it.endedAs === "expired");
+      const saved = hasExpired ? await get("expired").catch(() => null) : null;
+      return { ...found, bodies: await Promise.all(found.messages.map(readBody)), context: { log, saved } };
     },
-    render({ messages, bodies, log, ...response }) {
-      if (messages.length > 0) return messages.flatMap((it, index) => render(it, bodies[index] ?? null, log));
+    render({ messages, bodies, context, ...response }) {
+      if (messages.length > 0) {
+        return messages.flatMap((it, index) => render(it, bodies[index] ?? null, consumersOf(it, consumers), context));
+      }
       return [dim(missingProxies(response) ? t("Not found at the proxies that responded.") : t("No message matches."))];
     },
   });
-  const refresh = () => panel.refresh();
-  document.addEventListener("proxy-changed", refresh);
-  refresh();
-  await openDialog({ id: "detail", title: t("Message"), content: [panel.element] });
-  document.removeEventListener("proxy-changed", refresh);
+  panel.refresh();
+  return openDialog({ id: "detail", title: t("Message"), content: [panel.element] });
 }

@@ -22,7 +22,7 @@ import {
   ruleText,
   stateBadge,
 } from "./message-search.js";
-import { Panel, missingProxies } from "./panel.js";
+import { Panel, SLOW_REFRESH_MS, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
 import { SelectionBar } from "./selection-bar.js";
@@ -129,9 +129,9 @@ function filterForm(filter) {
 /** The history entry has the cursors of the earlier pages. @param {Filter} filter @param {Messages} page */
 export function pager(filter, { next }) {
   /** @type {string[]} */
-  const earlier = Array.isArray(history.state) ? history.state : [];
+  const earlier = history.state?.earlier ?? [];
   const go = (/** @type {string} */ after, /** @type {string[]} */ before) =>
-    navigate(hrefOf({ ...filter, after }), before);
+    navigate(hrefOf({ ...filter, after }), { earlier: before });
   const size = select("size", Object.fromEntries(SIZES.map((it) => [it, it])), filter.size);
   size.addEventListener("change", () => navigate(hrefOf({ ...filter, size: size.value, after: "" })));
   const back = filter.after && earlier.length === 0 ? t("First page") : t("Previous");
@@ -148,8 +148,11 @@ export function pager(filter, { next }) {
 
 /** @param {Filter} filter @param {string} id */
 async function showDetail(filter, id) {
+  // Only the dialog's history entry has the id.
+  history.replaceState(history.state, "", hrefOf(filter));
+  const closed = openDetail(id);
   history.replaceState(history.state, "", hrefOf(filter, id));
-  await openDetail(id);
+  await closed;
   if (currentRoute().query.id === id) history.replaceState(history.state, "", hrefOf(filter));
 }
 
@@ -278,9 +281,9 @@ export function messagesView(query) {
     id: "messages",
     heading: [filterForm(filter), bar.element],
     partialText: "Without the messages that are known only to {proxies}.",
-    // Rows must not move while an operator selects them.
-    isStatic: true,
-    load: () => bar.load(),
+    periodMs: SLOW_REFRESH_MS,
+    isManual: () => bar.isCostly(),
+    load: (isPeriodic) => bar.load(isPeriodic),
     render: (page) => [
       ...(page.search ? conclusion(key, page.search) : []),
       page.warning && notice("warning", page.warning),

@@ -12,7 +12,9 @@ import { missingProxies } from "./panel.js";
 import { Progress } from "./progress.js";
 import { openCancelMatching } from "./selection-cancel.js";
 import { openExport } from "./selection-export.js";
-import { isSelectable, needsScan, search, selectionOf } from "./selection.js";
+import { hasUnindexedField, isSelectable, needsScan, search, selectionOf } from "./selection.js";
+
+const MAX_QUICK_COUNT_MS = 500;
 
 /** @param {number} count @param {Merged & {more?: boolean, isStopped?: boolean}} response */
 function totalText(count, response) {
@@ -33,6 +35,8 @@ export class SelectionBar {
   #progress = new Progress();
   /** Only the latest load shows its total. */
   #loads = 0;
+  /** How long the latest count has taken. Infinite while it runs. */
+  #countMs = 0;
 
   /** @param {Filter} filter */
   constructor(filter) {
@@ -45,14 +49,19 @@ export class SelectionBar {
     this.element = html("div", { id: "matching", class: "toolbar" }, this.#total, this.#progress.element, buttons);
   }
 
-  /** Loads the filter's page. The total of an ordinary list may follow later. @returns {Promise<Page>} */
-  async load() {
+  /** Whether a load may read a large part of the messages. */
+  isCostly() {
+    return Boolean(this.#filter.key) || hasUnindexedField(this.#filter) || this.#countMs > MAX_QUICK_COUNT_MS;
+  }
+
+  /** Loads the filter's page. The total of an ordinary list may follow later. @param {boolean} isPeriodic @returns {Promise<Page>} */
+  async load(isPeriodic) {
     const filter = this.#filter;
     const load = ++this.#loads;
     const show = (/** @type {string} */ text) => {
       if (load === this.#loads) this.#total.textContent = text;
     };
-    show("");
+    if (!isPeriodic) show("");
     if (needsScan(filter)) return this.#scan(show);
     const page = await (filter.key ? this.#progress.run((task) => findPage(filter, task)) : loadPage(filter));
     if (page.matched !== undefined) show(totalText(page.matched, page));
@@ -84,10 +93,13 @@ export class SelectionBar {
 
   /** @param {(text: string) => void} show */
   async #count(show) {
+    const startMs = performance.now();
+    this.#countMs = Infinity;
     try {
       show(searchText(await this.#progress.run((task) => search(selectionOf(this.#filter), 0, task))));
     } catch (error) {
       show(t("The total is unknown: {cause}", { cause: errorText(error) }));
     }
+    this.#countMs = performance.now() - startMs;
   }
 }

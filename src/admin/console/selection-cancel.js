@@ -6,9 +6,10 @@
 /** @import {Filter} from "./message-search.js" */
 /** @import {Task} from "./progress.js" */
 
+import { ageLabel } from "./age.js";
 import { queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, dim, html, input, notice, present, prose, table } from "./dom.js";
+import { badge, button, dim, html, input, notice, present, prose, table } from "./dom.js";
 import { localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { MAX_ROWS, ORDER, OUTCOMES, failure, previewColumns, seriesEndNotice } from "./message-actions.js";
@@ -38,6 +39,10 @@ class Tally {
   isFinished = false;
   /** Why the last step failed. @type {unknown} */
   error = null;
+  /** A request has no result, so it may have cancelled messages that are not counted. */
+  isUncertain = false;
+  /** Of the next step. @type {string | null} */
+  cursor = null;
 
   /** @param {CancelStep} step */
   add(step) {
@@ -54,49 +59,58 @@ class Tally {
     this.missing = addMissing(this.missing, step);
     this.isComplete &&= step.complete;
     this.isFinished = !step.cursor;
+    this.isUncertain = false;
+    this.cursor = step.cursor;
   }
 }
 
-/** @param {Query} query With the token. @param {number} expected @param {Task} task */
-async function cancelAll(query, expected, task) {
-  const tally = new Tally();
+/** `query` has the token, and `undo` is the id of the backup. @typedef {{query: Query, expected: number, undo?: string}} Confirmed */
+
+/** A repeated step reports what the first attempt has cancelled. @param {Query} query @param {Tally} tally */
+async function requestStep(query, tally) {
+  try {
+    const path = `selection${queryString({ ...query, cursor: tally.cursor })}`;
+    return /** @type {CancelStep} */ (await request("DELETE", path));
+  } catch (error) {
+    tally.isUncertain ||= failure(error).outcome === "undecided";
+    throw error;
+  }
+}
+
+/** Runs the steps that the tally lacks. @param {Confirmed} confirmed @param {Tally} tally @param {Task} task */
+async function cancelAll({ query, expected }, tally, task) {
   const warn = (/** @type {Event} */ event) => event.preventDefault();
   addEventListener("beforeunload", warn);
-  /** @type {string | null} */
-  let cursor = null;
+  tally.error = null;
   try {
     do {
       const text = t("{done} of {total}. Keep this page open.", { done: tally.results, total: expected });
       task.report(text, tally.results, expected);
-      /** @type {string} */
-      const path = `selection${queryString({ ...query, cursor })}`;
-      /** @type {CancelStep} */
-      const step = await runStep(task, () => request("DELETE", path));
-      tally.add(step);
-      cursor = step.cursor;
-    } while (cursor && !task.isStopped());
+      tally.add(await runStep(task, () => requestStep(query, tally)));
+    } while (tally.cursor && !task.isStopped());
   } catch (error) {
     tally.error = error;
   }
   removeEventListener("beforeunload", warn);
-  return tally;
 }
 
 /** Says why messages may be left. @param {Tally} tally @param {number} expected @returns {Child[]} */
-function limitNotices({ missing, results, isComplete, isFinished, error }, expected) {
+function limitNotices({ missing, results, isComplete, isFinished, isUncertain, error }, expected) {
   const proxies = missingProxies(missing);
   const rest = Math.max(0, expected - results);
   const messages = messageCount(rest);
   if (isFinished && isComplete) {
     return [rest > 0 && notice("warning", t("No longer held or no longer matching · {messages}", { messages }))];
   }
+  const isUnknown = isUncertain || proxies !== "";
+  const restText = isUnknown ? "Unknown: may have been cancelled · {messages}" : "Not reached · {messages}";
   return [
     error !== null && notice("bad", errorText(error)),
-    error !== null && failure(error).outcome === "undecided" && dim(t("The last step may have cancelled more.")),
     proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies })),
     ...(missing.lost ?? []).map((loss) => notice("bad", t("Incomplete: {loss}", { loss }))),
-    rest > 0 && notice("warning", t("Not reached · {messages}", { messages })),
-    notice("bad", t("The cancel is not complete. Repeat it for the remaining messages.")),
+    rest > 0 && notice("warning", t(restText, { messages })),
+    !isUncertain && notice("bad", t("The cancel is not complete. Repeat it for the remaining messages.")),
+    isUncertain && notice("bad", t("The cancel may not be complete. Repeat it to find out, and to finish it.")),
   ];
 }
 
@@ -111,8 +125,9 @@ function backupList(files) {
   ];
 }
 
-/** @param {Tally} tally @param {number} expected */
-function report(tally, expected) {
+/** @param {Tally} tally @param {Confirmed} confirmed @param {Child} repeatButton */
+function report(tally, { expected, ...confirmed }, repeatButton) {
+  const undo = tally.undo ?? (tally.isUncertain ? confirmed.undo : undefined);
   const summary = ORDER.map((outcome) => {
     const count = tally.counts.get(outcome) ?? 0;
     const [tone, text] = OUTCOMES[outcome];
@@ -131,10 +146,10 @@ function report(tally, expected) {
     ...summary,
     tally.endedSeries > 0 && notice("neutral", t("Series ended: {count}", { count: tally.endedSeries })),
     ...limitNotices(tally, expected),
+    repeatButton,
     total > shown && dim(t("Showing {shown} of {total}.", { shown, total })),
     shown > 0 && table(columns, tally.others),
-    tally.undo &&
-      html("p", { id: "undo" }, t("Undo with:"), " ", html("code", {}, `rocketmq-timer-proxy undo ${tally.undo}`)),
+    undo && html("p", { id: "undo" }, t("Undo with:"), " ", html("code", {}, `rocketmq-timer-proxy undo ${undo}`)),
     ...backupList(tally.files),
   );
 }
@@ -188,12 +203,8 @@ export function openCancelMatching(filter) {
   const progress = new Progress();
   const withSeries = input("series", "include", { type: "checkbox" });
   const withoutBackup = input("noBackup", "true", { type: "checkbox" });
-  // The box gets the focus, so the Enter that opens the dialog must not confirm it.
-  withSeries.addEventListener("keydown", (event) => {
-    if (event.key === "Enter") event.preventDefault();
-  });
   const preview = html("div", { "aria-live": "polite" });
-  /** @type {{query: Query, expected: number} | null} */
+  /** @type {Confirmed | null} */
   let confirmed = null;
   /** Only the latest preview can be confirmed. */
   let previews = 0;
@@ -217,27 +228,34 @@ export function openCancelMatching(filter) {
         return search({ ...query, preview: "true" }, SAMPLES, task);
       });
       if (current !== previews) return;
-      preview.replaceChildren(...present(previewContent(found)));
+      preview.replaceChildren(ageLabel(Date.now()), ...present(previewContent(found)));
       if (!found.confirm) return;
-      confirmed = { query: { ...query, confirm: found.confirm }, expected: found.matched };
+      confirmed = { query: { ...query, confirm: found.confirm }, expected: found.matched, undo: found.undo };
       confirm.disabled = false;
     } catch (error) {
       if (current === previews) preview.replaceChildren(notice("bad", errorText(error)));
     }
   }
 
-  async function submit() {
-    if (!confirmed) return undefined;
-    const { query, expected } = confirmed;
-    const running = progress.run((task) => cancelAll(query, expected, task));
+  const outcome = html("div");
+
+  /** Also continues after an error or a stop, with the same token and backup. @param {Confirmed} cancel @param {Tally} tally */
+  async function run(cancel, tally) {
+    outcome.replaceChildren();
+    const running = progress.run((task) => cancelAll(cancel, tally, task));
     progress.focus();
-    const result = report(await running, expected);
+    await running;
     notifyChanged();
-    if (progress.element.isConnected) return [result];
+    const isShown = progress.element.isConnected;
+    const isRefused = tally.error !== null && failure(tally.error).outcome === "failed";
+    const repeat = button(t("Repeat"), { class: "danger", "data-action": "repeat" }, () => run(cancel, tally));
+    outcome.replaceChildren(report(tally, cancel, isShown && !tally.isFinished && !isRefused && repeat));
     // Leaving the view has stopped the cancel, and the operator must still learn what it did.
-    openDialog({ title, content: [result] });
-    return undefined;
+    if (!isShown) openDialog({ title, content: [outcome] });
+    return isShown;
   }
+
+  const submit = async () => (confirmed && (await run(confirmed, new Tally())) ? [outcome] : undefined);
 
   return openDialog({
     title,

@@ -13,16 +13,21 @@ import { parseTime } from "./time-input.js";
 
 const SELECTABLE_STATES = ["", "pending", "overdue", "series"];
 const RECORD_LISTS = ["series", "delivered", "cancelled", "replaced", "expired"];
-const ATTEMPTS_PER_STEP = 10;
+const ATTEMPTS_BY_STATUS = new Map([
+  [0, 2],
+  [503, 10],
+]);
 const NOW = "0s";
 
 /** Whether a selection has exactly the messages that the filter lists. @param {Filter} filter */
 export const isSelectable = ({ key, state }) => !key && SELECTABLE_STATES.includes(state);
 
-/** No index has these fields. A list of series or completed messages applies them itself. @param {Filter} filter */
-export function needsScan({ key, state, tag, sentFrom, sentTo, client, contains }) {
-  return !key && !RECORD_LISTS.includes(state) && [tag, sentFrom, sentTo, client, contains].some(Boolean);
-}
+/** @param {Filter} filter */
+export const hasUnindexedField = ({ tag, sentFrom, sentTo, client, contains }) =>
+  [tag, sentFrom, sentTo, client, contains].some(Boolean);
+
+/** A list of series or completed messages applies the unindexed fields itself. @param {Filter} filter */
+export const needsScan = (filter) => !filter.key && !RECORD_LISTS.includes(filter.state) && hasUnindexedField(filter);
 
 /** The fields that lists and selections share. @param {Filter} filter @returns {Query} */
 export function criteriaOf(filter) {
@@ -42,14 +47,14 @@ export function selectionOf(filter) {
   return selection;
 }
 
-/** Repeats a step while the proxy is busy. @template Step @param {Task} task @param {() => Promise<Step>} request */
+/** Repeats a step while the proxy is busy, or its response is lost. @template Step @param {Task} task @param {() => Promise<Step>} request */
 export async function runStep(task, request) {
   for (let attempt = 1; ; attempt++) {
     try {
       return await request();
     } catch (error) {
-      const isBusy = error instanceof ApiError && error.status === 503;
-      if (!isBusy || attempt === ATTEMPTS_PER_STEP) throw error;
+      const attempts = (error instanceof ApiError && ATTEMPTS_BY_STATUS.get(error.status)) || 1;
+      if (attempt >= attempts) throw error;
       await new Promise((resolve) => setTimeout(resolve, SECOND));
       if (task.isStopped()) throw error;
     }

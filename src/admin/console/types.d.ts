@@ -288,6 +288,7 @@ export interface SearchStep extends Merged {
   total: number;
   cursor: string | null;
   confirm?: string;
+  undo?: string;
   warning?: string;
 }
 
@@ -366,6 +367,5 @@ export type View = Section[];
 
 export interface Section {
   element: Node;
-  /** `isPeriodic`: the operator has changed nothing. */
-  refresh(isPeriodic: boolean): void;
+  refresh(): void;
 }

@@ -36,6 +36,9 @@ export const zh = {
   Retry: "重试",
   "Loading…": "加载中…",
   "Incomplete: {loss}": "数据不完整：{loss}",
+  Refresh: "刷新",
+  "As of {time} ({ago})": "数据截至 {time}（{ago}）",
+  "The proxy did not respond. The change may have taken effect.": "定时代理没有响应。变更可能已经生效。",
   "The data below is from {time}.": "以下是 {time} 的数据。",
   "{messages} late, the oldest by {duration}": "{messages}逾期，最长 {duration}",
   "Some due messages are not being delivered": "部分已到期的消息未在投递",
@@ -283,7 +286,10 @@ export const zh = {
   "{done} of {total}. Keep this page open.": "已处理 {done} 条，共 {total} 条。请勿关闭此页面。",
   "No longer held or no longer matching · {messages}": "已结束或不再匹配 · {messages}",
   "Not reached · {messages}": "未处理 · {messages}",
-  "The last step may have cancelled more.": "最后一步可能还取消了其他消息。",
+  "Unknown: may have been cancelled · {messages}": "结果未知：可能已取消 · {messages}",
+  "The cancel may not be complete. Repeat it to find out, and to finish it.":
+    "取消可能尚未完成。请重新执行，以确认结果并完成取消。",
+  Repeat: "重新执行",
   "The cancel is not complete. Repeat it for the remaining messages.": "取消尚未完成。请对剩余的消息再次操作。",
   "Series ended: {count}": "已终止 {count} 条周期消息",
   "Backup files": "备份文件",
@@ -341,8 +347,10 @@ export const zh = {
   "This filter includes replaced and expired messages.": "此筛选条件包含已替换和已过期的消息。",
   "A replaced message was withdrawn by a later message with the same name.":
     "已替换的消息是被之后发送的同名消息撤回的。",
-  "An expired message was later than its expiry allows. It is saved until you handle it. {action}":
-    "已过期的消息是逾期时长超过上限的消息，在你处理之前会一直保存。{action}",
+  "It has expired, and is no longer saved. If it was delivered since, a search for its key finds that.":
+    "它已过期，且不再保存。如果之后被投递过，按它的 Key 搜索即可找到。",
+  "An expired message was later than its expiry allows. It was saved, to be delivered as a new message or discarded. {action}":
+    "已过期的消息是逾期时长超过上限的消息。它在过期时被保存下来，可作为新消息投递，也可丢弃。{action}",
   "No result from {proxies}, which may hold copies.": "未收到 {proxies} 的结果，其上可能存有副本。",
   Message: "消息",
   "Unique key": "唯一键",
@@ -355,6 +363,9 @@ export const zh = {
   "To be skipped": "将跳过",
   "{outcome}, merged": "{outcome}（已合并）",
   "None yet": "尚无",
+  "Earlier:": "此前：",
+  "Consumers not checked": "消费情况未核查",
+  "The series has ended.": "该周期消息已终止。",
   "A merged run also stands for later occurrences that were missed.": "已合并的记录也代表其后错过的触发。",
   "Recent runs of {name}": "{name} 最近的执行记录",
   "Skips the occurrence at {time}": "跳过 {time} 的触发",
