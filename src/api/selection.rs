@@ -150,6 +150,9 @@ pub(crate) struct SelectionFound {
     /// Only in the last step of a preview with matches: the token that confirms their change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) confirm: Option<String>,
+    /// With the token of a cancel that saves a backup: the id that its backup will have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) undo: Option<String>,
     /// What this step leaves out because it is unreadable. Also in `problems`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) lost: Vec<String>,

@@ -73,6 +73,10 @@ pub(super) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<u64> {
     (no_backup != Some(true)).then(|| xxh3_64(token.as_bytes()))
 }
 
+pub(super) fn format_backup_id(id: u64) -> String {
+    format!("{id:016x}")
+}
+
 /// Cancels the messages of one step. `previewed` is `None` if the token has no part for this proxy.
 pub(super) async fn cancel<P: Protocol>(
     api: &AdminServices,
@@ -90,7 +94,7 @@ pub(super) async fn cancel<P: Protocol>(
     let changed = P::changed(&mut merged.body);
     // A proxy without a result may have saved a file too.
     if is_partial || may_have_backup(changed) {
-        changed.undo = backup_id.map(|id| format!("{id:016x}"));
+        changed.undo = backup_id.map(format_backup_id);
     }
     Ok(Json(merged))
 }

@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 
+use super::confirm_step::{backup_id, format_backup_id};
 use super::extract::{ApiCall, bounded, parse_after};
 use super::overrides::unknown_topic;
 use super::selection_cursor::{Cursor, Subject, Token, combine, own_progress, sum};
@@ -134,7 +135,11 @@ impl SearchRequest<'_> {
             let parts = cursor.parts.iter();
             let parts = parts.filter_map(|(store, it)| Some((store.clone(), it.final_pin()?)));
             let token = Token { now_ms: cursor.now_ms, parts: parts.collect() };
-            body.confirm = Some(token.encode(&self.subject));
+            let token = token.encode(&self.subject);
+            if self.by_ms.is_none() {
+                body.undo = backup_id(&token, Some(self.subject.no_backup)).map(format_backup_id);
+            }
+            body.confirm = Some(token);
         }
         if body.matched == 0
             && let Some(topic) = &self.subject.selection.topic
