@@ -146,7 +146,11 @@ impl Timer {
             }
             EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
             EndedAs::Expired if self.is_series() => "its last occurrence was not sent".to_owned(),
-            EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
+            EndedAs::Expired => {
+                "it has expired, and was saved in expired/ to be delivered as a new message or \
+                 discarded"
+                    .to_owned()
+            }
         });
         if self.is_cancelled_series(operation) {
             cause = Some("the whole series has ended".to_owned());

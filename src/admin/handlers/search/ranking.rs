@@ -23,8 +23,19 @@ enum Urgency {
 
 /// The index of the most urgent message, or of the latest among equals.
 pub(super) fn worst(messages: &[Message]) -> Option<usize> {
-    let ranked = messages.iter().enumerate();
+    let ranked = messages.iter().enumerate().filter(|(_, it)| !was_renewed(it, messages));
     ranked.min_by_key(|&(_, it)| (urgency(it), Reverse(&it.accepted))).map(|(index, _)| index)
+}
+
+/// The delivery of a saved expired message makes a new one, which tells how it has gone on.
+fn was_renewed(message: &Message, all: &[Message]) -> bool {
+    let is_renewal = |other: &Message| {
+        (&other.topic, &other.unique_key) == (&message.topic, &message.unique_key)
+            && other.due_ms > message.due_ms
+    };
+    message.ended_as == Some(EndedAs::Expired)
+        && message.unique_key.as_ref().is_some_and(|key| !key.is_empty())
+        && all.iter().any(is_renewal)
 }
 
 fn urgency(message: &Message) -> Urgency {
@@ -80,5 +91,23 @@ mod tests {
             assert_eq!(worst(&[better, worse]), Some(1));
         }
         assert_eq!(worst(&[]), None);
+    }
+
+    #[test]
+    fn an_expired_message_yields_to_its_later_delivery() {
+        let delivered = |key: &str, due_ms| Message {
+            state: MessageState::Delivered,
+            unique_key: Some(key.into()),
+            due_ms: Some(due_ms),
+            ..Message::default()
+        };
+        let expired = Message {
+            state: MessageState::Cancelled,
+            ended_as: Some(EndedAs::Expired),
+            ..delivered("K", 10)
+        };
+        assert_eq!(worst(&[expired.clone(), delivered("K", 20)]), Some(1));
+        assert_eq!(worst(&[expired.clone(), delivered("K", 5)]), Some(0));
+        assert_eq!(worst(&[expired, delivered("other", 20)]), Some(0));
     }
 }
