@@ -8,6 +8,7 @@ pub(crate) mod flags;
 mod host_settings;
 mod render;
 mod selection;
+mod series_findings;
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::connection::AdminOptions;
 use super::render::Render;
-use super::{Exit, as_flags, print, report};
+use super::{Exit, as_flags, print, report, series_findings};
 use crate::api::changes::{Changed, Outcome, Results};
 use crate::api::client::{Request, Response};
-use crate::api::messages::{ListQuery, MatchedBy, Messages};
+use crate::api::messages::{ListQuery, MatchedBy, Messages, StateFilter};
 use crate::api::problem::{Problem, Restart, replacing_notice};
 use crate::api::selection::{
     CancelSelectionQuery, RescheduleSelectionQuery, ScanProgress, SearchQuery, SelectionChanged,
@@ -134,7 +134,11 @@ impl SelectionCommand {
 }
 
 async fn list(mut steps: Steps<'_>, query: &ListQuery) -> anyhow::Result<Exit> {
-    let page = if steps.selection.needs_records() {
+    let page = if query.state == Some(StateFilter::Series) {
+        let mut page = request_page(&steps, query).await?;
+        Box::pin(series_findings::add(steps.proxy, &mut page)).await;
+        page
+    } else if steps.selection.needs_records() {
         search_page(&mut steps, query).await?
     } else {
         indexed_page(&mut steps, query).await?
@@ -162,11 +166,15 @@ async fn search_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result
     Ok(serde_json::to_value(Merged { body, unanswered, problems, restart })?)
 }
 
-/// Adds the total, unless the page is the whole list, or a proxy cannot count.
-async fn indexed_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result<Value> {
+async fn request_page(steps: &Steps<'_>, query: &ListQuery) -> anyhow::Result<Value> {
     let all = WithSelection { selection: steps.selection.clone(), rest: query };
     let response = steps.proxy.send(Request::get(path::TIMERS).query(&all)).await?;
-    let mut page: Value = response.json()?;
+    Ok(response.json()?)
+}
+
+/// Adds the total, unless the page is the whole list, or a proxy cannot count.
+async fn indexed_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result<Value> {
+    let mut page = request_page(steps, query).await?;
     if page["next"].is_null() && query.after.is_none() {
         return Ok(page);
     }

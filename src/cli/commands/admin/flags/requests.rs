@@ -9,7 +9,7 @@ use crate::api::changes::{
 use crate::api::client::Request;
 use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
-use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
+use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
     RedirectSet, Redriven, ResumeQuery, Resumed, TopicQuery, UndoRedirectQuery,
@@ -235,7 +235,7 @@ fn first_match<T: Render>(mut requests: Vec<Request>) -> AdminCommand {
 }
 
 fn list(selection: SelectionQuery, rest: ListQuery) -> AdminCommand {
-    if rest.state.is_none() {
+    if matches!(rest.state, None | Some(StateFilter::Series)) {
         return SelectionCommand::List(selection, rest).into();
     }
     command::<Messages>(Request::get(path::TIMERS).query(&WithSelection { selection, rest }))
