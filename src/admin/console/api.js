@@ -112,6 +112,8 @@ async function send(method, path, body) {
       method,
       headers: { "x-timer-proxy-console": "1", ...(token && { authorization: `Bearer ${token}` }) },
       body,
+      // With the cache, a request waits for an earlier one of the same URL, which may hang.
+      cache: "no-store",
       signal: AbortSignal.timeout(TIMEOUT_MS),
     }).catch(failWithoutResponse(method));
     if (response.ok) return response;

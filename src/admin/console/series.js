@@ -73,7 +73,13 @@ const columns = (findings) => [
   {
     label: t("Repeats"),
     kind: "text",
-    cell: (it) => html("div", {}, ruleText(it), dim(`${t("Registered")} ${formatTime(it.accepted)}`)),
+    cell: (it) =>
+      html(
+        "div",
+        {},
+        ruleText(it),
+        dim(`${t("Registered")} `, html("span", { class: "word" }, formatTime(it.accepted))),
+      ),
   },
   { label: t("Next due"), kind: "time", cell: nextRun },
   { label: t("Last run"), kind: "time", cell: (it) => lastRun(it, findings.reports(it)) },
