@@ -3,10 +3,12 @@
 pub(crate) mod gate;
 pub(crate) mod health;
 pub(crate) mod journal;
+mod lateness;
 pub(crate) mod schedule;
 mod table;
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -18,6 +20,7 @@ use prometheus_client::registry::Registry;
 use self::gate::GateMetrics;
 use self::health::HealthMetrics;
 use self::journal::JournalMetrics;
+use self::lateness::LatenessRecorder;
 use self::schedule::{ExpiryMetrics, NameMetrics, SeriesMetrics};
 use self::table::metric_table;
 
@@ -339,7 +342,7 @@ metric_table! {
         pub dispatch_unwritable: Gauge,
         /// Seconds from a message's due time to the delivery attempt that the broker confirmed.
         /// Alert if p99 exceeds your lateness target.
-        pub dispatch_lateness_seconds: Histogram = seconds_histogram(),
+        pub dispatch_lateness_seconds: Histogram = lateness::histogram(),
         /// Earliest expiry of the certificates in `--tls-cert` and `--upstream-tls-cert`, in Unix
         /// seconds; 0 if there are none. Alert two weeks before.
         pub tls_expires_at: Gauge,
@@ -380,6 +383,7 @@ metric_table! {
         pub(crate) series: SeriesMetrics = SeriesMetrics::register,
         pub(crate) journal: JournalMetrics = JournalMetrics::register,
         pub(crate) health: HealthMetrics = HealthMetrics::register,
+        pub(crate) lateness: LatenessRecorder = |_| LatenessRecorder::default(),
         registry: Arc<Registry> = |_| Arc::default(),
     }
 }
@@ -390,6 +394,11 @@ impl Metrics {
         let mut registry = Registry::with_prefix("rocketmq_timer_proxy");
         let metrics = Self::register(&mut registry);
         Self { registry: Arc::new(registry), ..metrics }
+    }
+
+    pub(crate) fn record_lateness(&self, lateness: Duration) {
+        self.dispatch_lateness_seconds.observe(lateness.as_secs_f64());
+        self.lateness.record(lateness);
     }
 
     /// The registry that `/metrics` encodes.

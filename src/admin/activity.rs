@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::stats::{Bucket, lateness_buckets, quantile};
 use crate::api::activity::{Activity, ActivityInterval};
 use crate::clock::EpochMs;
 use crate::metrics::Metrics;
+use crate::util::distribution::Distribution;
 
 /// Intervals start at multiples of this, so that those of all proxies can be added.
 const STEP_MS: i64 = 30_000;
@@ -19,7 +19,8 @@ pub(super) struct Sample {
     accepted: u64,
     produced: u64,
     delivered: u64,
-    lateness: Vec<Bucket>,
+    /// Of the deliveries since the previous sample.
+    lateness: Distribution,
 }
 
 impl Sample {
@@ -30,23 +31,17 @@ impl Sample {
             accepted: metrics.store_accepted.get(),
             produced: metrics.intercept_accepted.get(),
             delivered: metrics.dispatch_delivered.get(),
-            lateness: lateness_buckets(metrics).unwrap_or_default(),
+            lateness: metrics.lateness.take_recent(),
         }
     }
 
     fn interval_since(&self, first: &Self) -> ActivityInterval {
         let seconds = self.at.saturating_sub(first.at).as_secs_f64().max(0.001);
         let rate = |now: u64, before| (now.saturating_sub(before) as f64 / seconds * 100.0).round();
-        let difference = |(now, before): (&Bucket, &Bucket)| Bucket {
-            count: now.count.saturating_sub(before.count),
-            ..*now
-        };
-        let lateness: Vec<_> = self.lateness.iter().zip(&first.lateness).map(difference).collect();
         ActivityInterval {
             accepted_per_second: rate(self.accepted, first.accepted) / 100.0,
             produced_per_second: rate(self.produced, first.produced) / 100.0,
             delivered_per_second: rate(self.delivered, first.delivered) / 100.0,
-            lateness_p99_ms: quantile(&lateness, 0.99),
             ..ActivityInterval::default()
         }
     }
@@ -74,9 +69,15 @@ impl ActivityLog {
         if current.is_none() {
             first.clone_from(latest);
         }
-        let oldest_late_ms = current.map_or(0, |it| it.oldest_late_ms).max(late_ms);
-        let interval = ActivityInterval { from_ms, oldest_late_ms, ..sample.interval_since(first) };
-        self.intervals.push_back(interval);
+        let ActivityInterval { oldest_late_ms, mut lateness, .. } = current.unwrap_or_default();
+        lateness.add_all(&sample.lateness);
+        self.intervals.push_back(ActivityInterval {
+            from_ms,
+            oldest_late_ms: oldest_late_ms.max(late_ms),
+            lateness_p99_ms: lateness.percentile(99),
+            lateness,
+            ..sample.interval_since(first)
+        });
         *latest = sample;
     }
 
@@ -100,7 +101,7 @@ mod tests {
         let (mut log, metrics) = (ActivityLog::default(), Metrics::new());
         record(&mut log, &metrics, 0, 0);
         metrics.store_accepted.inc_by(100);
-        metrics.dispatch_lateness_seconds.observe(3.0);
+        metrics.record_lateness(Duration::from_secs(130));
         record(&mut log, &metrics, 10, 7_000);
         record(&mut log, &metrics, 20, 0);
         metrics.dispatch_delivered.inc_by(30);
@@ -108,7 +109,7 @@ mod tests {
         let mut activity = log.snapshot();
         let [first, second] = activity.intervals.clone().try_into().unwrap();
         assert_eq!((first.accepted_per_second, first.oldest_late_ms), (5.0, 7_000));
-        assert!(first.lateness_p99_ms > Some(1_000.0), "{first:?}");
+        assert_eq!(first.lateness_p99_ms, Some(130_000.0));
         let expected = ActivityInterval {
             from_ms: 30_000,
             produced_per_second: 0.0,
@@ -118,7 +119,16 @@ mod tests {
         assert_eq!(second, expected);
 
         activity.merge(log.snapshot());
-        assert_eq!(activity.intervals[0], ActivityInterval { accepted_per_second: 10.0, ..first });
+        let merged = &mut activity.intervals[0];
+        assert_eq!((merged.accepted_per_second, merged.oldest_late_ms), (10.0, 7_000));
+        assert_eq!(merged.lateness_p99_ms, Some(130_000.0));
+
+        // Two late messages are less than 1% of the group's.
+        let mut busy_peer = ActivityInterval::default();
+        busy_peer.lateness.add(4, 1_000);
+        merged.merge(busy_peer);
+        assert_eq!(merged.lateness_p99_ms, Some(4.0));
+        assert_eq!(metrics.lateness.since_start(), first.lateness);
     }
 
     #[test]

@@ -49,9 +49,9 @@ pub(super) struct Stats {
 #[serde(rename_all = "camelCase")]
 struct Lateness {
     count: u64,
-    /// The median, estimated from the buckets; `None` before the first delivery.
+    /// The median, at most about 3% too high; `None` before the first delivery.
     p50_ms: Option<f64>,
-    /// The 99th percentile, estimated in the same way.
+    /// The 99th percentile, with the same precision.
     p99_ms: Option<f64>,
     /// Cumulative counts.
     buckets: Vec<Bucket>,
@@ -59,10 +59,10 @@ struct Lateness {
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Bucket {
+struct Bucket {
     /// The inclusive upper bound; `None` for the last bucket, which is unbounded.
-    pub(super) le_ms: Option<f64>,
-    pub(super) count: u64,
+    le_ms: Option<f64>,
+    count: u64,
 }
 
 impl Stats {
@@ -80,38 +80,22 @@ impl Stats {
             relayed: by_reason(&metrics.intercept_relayed)?,
             dropped: by_reason(&metrics.intercept_dropped)?,
             parked: non_negative(&metrics.dispatch_parked),
-            lateness: Lateness::of(lateness_buckets(metrics)?),
+            lateness: Lateness::read(metrics)?,
             config: settings.map(|it| it.flags().into_iter().collect()),
         })
     }
 }
 
 impl Lateness {
-    fn of(buckets: Vec<Bucket>) -> Self {
-        Self {
+    fn read(metrics: &Metrics) -> Result<Self, fmt::Error> {
+        let (buckets, all) = (lateness_buckets(metrics)?, metrics.lateness.since_start());
+        Ok(Self {
             count: buckets.last().map_or(0, |last| last.count),
-            p50_ms: quantile(&buckets, 0.5),
-            p99_ms: quantile(&buckets, 0.99),
+            p50_ms: all.percentile(50),
+            p99_ms: all.percentile(99),
             buckets,
-        }
+        })
     }
-}
-
-/// Estimates the quantile `q` by linear interpolation within its bucket. If it is in the unbounded
-/// bucket, returns the highest finite bound.
-pub(super) fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
-    let total = buckets.last().filter(|last| last.count > 0)?.count;
-    let rank = total as f64 * q;
-    let (mut low, mut below) = (0.0, 0);
-    for bucket in buckets {
-        let Some(high) = bucket.le_ms else { break };
-        if bucket.count as f64 >= rank {
-            let in_bucket = bucket.count.saturating_sub(below).max(1) as f64;
-            return Some(low + (high - low) * (rank - below as f64) / in_bucket);
-        }
-        (low, below) = (high, bucket.count);
-    }
-    Some(low)
 }
 
 /// A gauge can dip below zero between two updates.
@@ -123,7 +107,7 @@ fn by_reason(family: &ByWhy) -> Result<BTreeMap<String, u64>, fmt::Error> {
     Ok(labelled_counts(family.clone())?.into_iter().collect())
 }
 
-pub(super) fn lateness_buckets(metrics: &Metrics) -> Result<Vec<Bucket>, fmt::Error> {
+fn lateness_buckets(metrics: &Metrics) -> Result<Vec<Bucket>, fmt::Error> {
     let bucket = |(limit, count): (String, u64)| {
         let seconds = limit.parse::<f64>().ok().filter(|limit| limit.is_finite());
         Bucket { le_ms: seconds.map(|seconds| seconds * 1_000.0), count }
@@ -153,18 +137,6 @@ mod tests {
 
     fn bucket(le_ms: f64, count: u64) -> Bucket {
         Bucket { le_ms: le_ms.is_finite().then_some(le_ms), count }
-    }
-
-    #[test]
-    fn quantiles_lie_within_their_buckets() {
-        let buckets =
-            [bucket(1.0, 50), bucket(2.0, 90), bucket(10.0, 98), bucket(f64::INFINITY, 100)];
-        assert_eq!(quantile(&buckets, 0.5), Some(1.0));
-        assert_eq!(quantile(&buckets, 0.7), Some(1.5));
-        assert_eq!(quantile(&buckets, 0.94), Some(6.0));
-        assert_eq!(quantile(&buckets, 0.99), Some(10.0), "beyond the last limit");
-        assert_eq!(quantile(&[bucket(1.0, 0), bucket(f64::INFINITY, 0)], 0.5), None);
-        assert_eq!(quantile(&[], 0.5), None);
     }
 
     #[test]

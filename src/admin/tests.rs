@@ -34,8 +34,8 @@ fn stats_reflect_metrics() {
     ] {
         family.get_or_create(&Why { why }).inc();
     }
-    metrics.dispatch_lateness_seconds.observe(0.0015);
-    metrics.dispatch_lateness_seconds.observe(1e9);
+    metrics.record_lateness(std::time::Duration::from_millis(2));
+    metrics.record_lateness(std::time::Duration::from_secs(130));
 
     let stats = json!(Stats::read(&metrics, Some(&settings)).unwrap());
     for (field, value) in [
@@ -64,7 +64,7 @@ fn stats_reflect_metrics() {
     let lateness = &stats["lateness"];
     assert_eq!(lateness["count"], 2);
     assert_eq!(lateness["p50Ms"], 2.0);
-    assert_eq!(lateness["p99Ms"], 600_000.0);
+    assert_eq!(lateness["p99Ms"], 130_000.0);
     let buckets = lateness["buckets"].as_array().unwrap();
     assert_eq!(buckets[2], json!({"leMs": 1.0, "count": 0}));
     assert_eq!(buckets[3], json!({"leMs": 2.0, "count": 1}));

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::status::merge_by;
-use super::{Merge, combine};
+use super::{Merge, is_default};
+use crate::util::distribution::Distribution;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -24,8 +25,12 @@ pub(crate) struct ActivityInterval {
     /// The rate of messages accepted from producers.
     pub(crate) produced_per_second: f64,
     pub(crate) delivered_per_second: f64,
-    /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.
+    /// The p99 lateness of the deliveries of all proxies, at most about 3% too high.
     pub(crate) lateness_p99_ms: Option<f64>,
+    /// Pairs of a lateness in milliseconds and the number of deliveries that were about so late.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = Vec<Vec<u64>>)]
+    pub(crate) lateness: Distribution,
     /// The greatest lateness of a message that was still waiting, except in paused topics.
     pub(crate) oldest_late_ms: i64,
 }
@@ -36,7 +41,8 @@ impl Merge for ActivityInterval {
         self.accepted_per_second += other.accepted_per_second;
         self.delivered_per_second += other.delivered_per_second;
         self.oldest_late_ms = self.oldest_late_ms.max(other.oldest_late_ms);
-        combine(&mut self.lateness_p99_ms, other.lateness_p99_ms, f64::max);
+        self.lateness.add_all(&other.lateness);
+        self.lateness_p99_ms = self.lateness.percentile(99);
     }
 }
 

@@ -191,7 +191,7 @@ impl<S: Source> Dispatcher<S> {
         let metrics = &self.parts.metrics;
         metrics.dispatch_delivered.inc();
         metrics.dispatch_overdue.dec();
-        metrics.dispatch_lateness_seconds.observe(lateness.as_secs_f64());
+        metrics.record_lateness(lateness);
         if let Some(code) = lesser {
             let why = Why { why: code };
             metrics.dispatch_stored_less.get_or_create(&why).inc();

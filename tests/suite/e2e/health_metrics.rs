@@ -179,7 +179,7 @@ fn assert_lateness(lateness: &Value) {
     assert_eq!([up_to(2_000.0), up_to(5_000.0), up_to(600_000.0)], [1, 4, 4]);
     let p50 = lateness["p50Ms"].as_f64().unwrap();
     let p99 = lateness["p99Ms"].as_f64().unwrap();
-    assert!(p50 > 2_000.0 && p50 < p99 && p99 <= 5_000.0, "{p50} {p99}");
+    assert!(p50 > 2_000.0 && p50 <= p99 && p99 <= 5_000.0, "{p50} {p99}");
 }
 
 /// Relaying continues during recovery.
