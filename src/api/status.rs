@@ -72,6 +72,9 @@ pub(crate) struct Late {
 pub(crate) struct Status {
     /// A summary in one sentence.
     pub(crate) says: String,
+    /// Some messages are not counted, so more may be late.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) incomplete: bool,
     pub(crate) pending: u64,
     pub(crate) overdue: u64,
     /// Messages overdue by more than a second, in topics that are not paused.

@@ -257,3 +257,22 @@ fn detects_unknown_environment_variables() {
         ["ROCKETMQ_TIMER_PROXY_MAXDELAY"]
     );
 }
+
+#[test]
+fn every_command_in_a_remedy_is_whole() {
+    use crate::api::status::{ConditionCode, ConditionParams};
+    let some = || Some("a:1".to_owned());
+    let name = || Some("a".to_owned());
+    let params = ConditionParams { broker: name(), topic: name(), journal: name(), peer: some() };
+    for code in ConditionCode::ALL {
+        let remedy = code.about(params.clone()).remedy;
+        let remedy = remedy.replace("MESSAGES", "5").replace("PER_SECOND", "5");
+        let remedy = remedy.replace("HOST:PORT", "a:1").replace("OWNER", "source");
+        // `check` takes its required flags from the settings file.
+        for text in remedy.split('`').skip(1).step_by(2).filter(|it| *it != "check") {
+            let words = format!("proxy {text}");
+            let parsed = parse_command(words.split(' ').map(OsString::from));
+            assert!(parsed.is_ok(), "{text}: {parsed:?}");
+        }
+    }
+}

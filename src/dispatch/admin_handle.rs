@@ -52,6 +52,8 @@ pub(crate) struct Backlog {
     pub(crate) unwritable: bool,
     /// The broker that receives the messages instead of their home broker.
     pub(crate) failover_to: Option<String>,
+    /// The topic is delivered as fast as its rate limit allows.
+    pub(crate) is_throttled: bool,
 }
 
 /// An ongoing failure that blocks deliveries to a broker.

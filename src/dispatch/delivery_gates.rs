@@ -29,6 +29,8 @@ const ATTEMPT_BOUND_POLL: Duration = Duration::from_millis(1);
 const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Token bucket capacity, in seconds at the topic's rate.
 const BURST_SECS: f64 = 0.05;
+/// A topic that delivers as fast as its limit allows empties its bucket at least once per second.
+const THROTTLED_PERIOD: Duration = Duration::from_secs(5);
 
 /// Enforces pauses, rate limits, leases and the startup gate.
 pub(super) struct DeliveryGates {
@@ -43,6 +45,7 @@ pub(super) struct DeliveryGates {
 struct TokenBucket {
     tokens: f64,
     updated: Duration,
+    emptied: Option<Duration>,
 }
 
 impl DeliveryGates {
@@ -93,8 +96,8 @@ impl DeliveryGates {
         // Only a hand-edited file can have a rate of 0.
         let rate = rates.get(name).map(|rate| f64::from(*rate).max(1.0));
         let Some(rate) = rate else { return Gate::Open };
-        let bucket =
-            self.buckets.entry(topic.clone()).or_insert(TokenBucket { tokens: 1.0, updated: now });
+        let first = TokenBucket { tokens: 1.0, updated: now, emptied: None };
+        let bucket = self.buckets.entry(topic.clone()).or_insert(first);
         let capacity = (rate * BURST_SECS).max(1.0);
         let elapsed = now.saturating_sub(bucket.updated).as_secs_f64();
         (bucket.tokens, bucket.updated) = ((bucket.tokens + elapsed * rate).min(capacity), now);
@@ -108,7 +111,16 @@ impl DeliveryGates {
     pub(super) fn consume(&mut self, topic: &Bytes, count: usize) {
         if let Some(bucket) = self.buckets.get_mut(topic) {
             bucket.tokens -= count as f64;
+            if bucket.tokens < 1.0 {
+                bucket.emptied = Some(bucket.updated);
+            }
         }
+    }
+
+    /// Whether the topic's rate limit, rather than a broker or the proxy, sets its pace.
+    pub(super) fn is_throttled(&self, topic: &Bytes, now: Duration) -> bool {
+        let emptied = self.buckets.get(topic).and_then(|it| it.emptied);
+        emptied.is_some_and(|at| now < at + THROTTLED_PERIOD)
     }
 
     /// Returns the rate limit token of a delivery that was started but not sent.
@@ -173,6 +185,8 @@ mod tests {
                 };
             }
             assert!((60 * rate - 2..=60 * rate + 6).contains(&sent), "{name}: {sent} in a minute");
+            assert!(gates.is_throttled(&topic, now));
+            assert!(!gates.is_throttled(&topic, now + 2 * THROTTLED_PERIOD));
         }
     }
 }

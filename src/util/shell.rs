@@ -78,7 +78,8 @@ impl fmt::Display for ShellCommand {
     }
 }
 
-/// Fills in the `{name}` words of a command. Each follows its flag, or is a positional topic.
+/// Fills in the `{name}` words of a command. Each follows its flag, or is positional. A positional
+/// value that would be read as a flag stays a placeholder, unless it is a topic.
 pub(crate) fn fill_command<'a>(template: &str, value_of: impl Fn(&str) -> &'a str) -> String {
     let mut words: Vec<String> = Vec::new();
     let mut previous = "";
@@ -90,7 +91,10 @@ pub(crate) fn fill_command<'a>(template: &str, value_of: impl Fn(&str) -> &'a st
                 words.pop();
                 words.push(flag_with_value(previous, value));
             }
-            Some(value) if value.starts_with('-') => words.push(flag_with_value("--topic", value)),
+            Some(value) if value.starts_with('-') => words.push(match name {
+                Some("topic") => flag_with_value("--topic", value),
+                _ => word.trim_matches(['{', '}']).to_uppercase(),
+            }),
             Some(value) => words.push(quote(value)),
         }
         previous = word;
@@ -99,12 +103,12 @@ pub(crate) fn fill_command<'a>(template: &str, value_of: impl Fn(&str) -> &'a st
 }
 
 /// A separate word that starts with `-` would be read as another flag.
-fn flag_with_value(flag: &str, value: &str) -> String {
+pub(crate) fn flag_with_value(flag: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
     format!("{flag}{separator}{}", quote(value))
 }
 
-fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@%/".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_plain) {
         return text.to_owned();

@@ -6,6 +6,7 @@ mod audit_log;
 mod conditions;
 mod consumption;
 mod display;
+mod findings;
 mod messages;
 mod overrides;
 mod parked;

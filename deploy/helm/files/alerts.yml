@@ -428,8 +428,16 @@ groups:
         annotations:
           summary: "messages are more than a minute late"
           description: >-
-            Run `rocketmq-timer-proxy status`. Check the topic's rate limit, and the load of the
-            broker and the proxy.
+            Run `rocketmq-timer-proxy status`. Check the load of the broker and the proxy.
+          affects: *affects
+      - alert: TimerProxyRateLimited
+        expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="rate-limited"})
+        for: 1m
+        annotations:
+          summary: "messages are more than a minute late because of a rate limit"
+          description: >-
+            `rocketmq-timer-proxy status` shows how long the backlog takes. If that is too long,
+            raise or remove the limit.
           affects: *affects
       - alert: TimerProxyPeerUnreachable
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="peer-unreachable"})

@@ -49,6 +49,8 @@ const columns = (showsRequests) => [
     cell: (it) => html("div", {}, auditSentence(it), showsRequests && rawRequest(it)),
   },
   { label: t("Response"), cell: result },
+  // A forwarded request has the address of the peer.
+  { label: t("Client"), isOptional: true, cell: (it) => !it.forwarded && it.client },
   { label: t("Proxy"), isOptional: true, cell: (it) => formatProxy(it.proxy) },
 ];
 

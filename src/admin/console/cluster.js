@@ -73,7 +73,8 @@ function proxyHealth({ address, reachable, health: state }, status) {
   const title = cause && conditionTexts(cause).title;
   if (state.refuses) return health("bad", t("Rejects messages"), title);
   if (state.missing.length > 0) return health("bad", t("Not ready"), title ?? state.missing.join(", "));
-  return cause?.severity === "page" ? health("bad", t("Urgent"), title) : health("good", t("Ready"), title);
+  if (cause?.severity === "page") return health("bad", t("Urgent"), title);
+  return health(cause?.severity === "ticket" ? "warning" : "good", t("Ready"), title);
 }
 
 /** @param {Status} status @returns {Column<Peer>[]} */

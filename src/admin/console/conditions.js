@@ -5,16 +5,29 @@
 /** @import {Child, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
+import { hasToken } from "./api.js";
 import { badge, html, prose, toolbar } from "./dom.js";
 import { expiredButton } from "./expired.js";
-import { formatProxy, localizeTimes } from "./format.js";
+import { formatProxy, formatTime, localizeTimes } from "./format.js";
 import { conditionTexts, language, messageCount, t } from "./i18n.js";
-import { quotaButton, redirectButton, redriveButton, removeLimitButton, resumeButton } from "./overrides.js";
+import {
+  limitButton,
+  quotaButton,
+  redirectButton,
+  redriveButton,
+  removeLimitButton,
+  resumeButton,
+} from "./overrides.js";
 import { href, messagesLink } from "./route.js";
+import { fillCommand } from "./shell.js";
 
 /** Further causes and effects are collapsed. */
 const MAX_CAUSES = 4;
 const MAX_EFFECTS = 3;
+/** A button does what the command after a colon does. */
+const COMMAND_OF_BUTTON = /(?:: |：)`[^`]*`/g;
+/** These commands do not use the admin API. */
+const OFFLINE_COMMANDS = ["check", "send"];
 
 /** @type {Record<Condition["severity"], {tone: Tone, label: Text}>} */
 export const SEVERITIES = {
@@ -36,6 +49,9 @@ const expanded = new Set();
 export const causesOf = (conditions) =>
   conditions.filter((it) => !it.causedBy && (it.code !== "topic-paused" || it.count));
 
+/** The causes that need an operator, the worst first. @param {Condition[]} conditions */
+export const problemsOf = (conditions) => causesOf(conditions).filter((it) => it.severity !== "info");
+
 /** @param {string} key @param {Child[]} summary @param {Child[]} content */
 function disclosure(key, summary, content) {
   const heading = html("summary", {}, ...summary);
@@ -52,7 +68,7 @@ function collapseRest(key, items, limit, label) {
 }
 
 /** @param {Condition} condition @returns {Child[]} */
-function actions({ code, params: { broker = "", topic = "" } }) {
+function actions({ code, limit, params: { broker = "", topic = "" } }) {
   const list = (/** @type {string} */ state) => messagesLink(t("Show messages"), { topic, state });
   switch (code) {
     case "broker-unreachable":
@@ -66,6 +82,8 @@ function actions({ code, params: { broker = "", topic = "" } }) {
     case "messages-rejected":
     case "topic-not-writable":
       return [list("overdue")];
+    case "series-expired":
+      return [list("series")];
     case "handoff-in-doubt":
       return [list("in-doubt")];
     case "topic-quota":
@@ -76,7 +94,7 @@ function actions({ code, params: { broker = "", topic = "" } }) {
     case "topic-paused":
       return [resumeButton(topic)];
     case "rate-limited":
-      return [removeLimitButton(topic)];
+      return [limitButton(topic, limit ?? null), removeLimitButton(topic)];
     default:
       return [];
   }
@@ -91,19 +109,50 @@ function reporters({ proxies = [] }) {
 /** Its title does not say where the fault is. @param {Condition} condition */
 export const concernsProxy = ({ params }) => Object.keys(params).length === 0;
 
+/** @param {Condition} condition */
+function expectedEnd({ limit, endsMs }) {
+  if (!endsMs) return "";
+  const time = formatTime(endsMs);
+  return limit
+    ? t("{limit} per second and proxy, until {time} or later", { limit, time })
+    : t("until {time}", { time });
+}
+
 /** How much it affects, and where. @param {Condition} condition */
 function extent(condition) {
   const { code, count } = condition;
   const amount = count && (code === "damage" ? t("records: {count}", { count }) : messageCount(count));
-  const parts = [amount, concernsProxy(condition) && reporters(condition)];
+  const parts = [amount, expectedEnd(condition), concernsProxy(condition) && reporters(condition)];
   return html("span", { class: "dim" }, ...parts.map((it) => (it ? ` · ${it}` : null)));
+}
+
+/**
+ * The admin address of a proxy that has the condition. There is none if a command needs the token or certificate
+ * in the settings of the proxy's machine, or if the page is behind a reverse proxy.
+ * @param {Condition} condition
+ */
+function adminAddress({ proxies = [] }) {
+  if (hasToken() || location.protocol !== "http:" || !/^\/(console\/)?$/.test(location.pathname)) return null;
+  const [first = "here"] = proxies;
+  return first === "here" || proxies.includes("here") ? `${location.hostname}:${location.port || 80}` : first;
+}
+
+/** @param {string} command @param {string | null} admin */
+function wholeCommand(command, admin) {
+  const isOffline = OFFLINE_COMMANDS.includes(command.split(" ")[0] ?? "");
+  const flag = admin && !isOffline ? fillCommand(" --admin {admin}", () => admin) : "";
+  return html("code", {}, `rocketmq-timer-proxy ${command}${flag}`);
 }
 
 /** @param {Condition} condition */
 function remedy(condition) {
   const forTeam = TEAM_REMEDIES.find((it) => it === condition.remedy);
-  const parts = (forTeam ? t(forTeam) : conditionTexts(condition).remedy).split("`");
-  return html("p", { class: "remedy" }, ...parts.map((it, index) => (index % 2 ? html("code", {}, it) : prose(it))));
+  const text = forTeam ? t(forTeam) : conditionTexts(condition).remedy;
+  const parts = text.replaceAll(COMMAND_OF_BUTTON, "").split("`");
+  const admin = adminAddress(condition);
+  const content = parts.map((it, index) => (index % 2 ? wholeCommand(it, admin) : prose(it)));
+  const place = parts.length > 1 && !admin && t("Run commands on the machine of the proxy that reports this.");
+  return html("p", { class: "remedy" }, ...content, place && html("span", { class: "dim" }, ` ${place}`));
 }
 
 /** @param {Condition} condition */
@@ -117,9 +166,10 @@ function observation(condition) {
 function effectItem(effect) {
   const key = `${effect.causedBy} ${effect.id}`;
   const title = [prose(conditionTexts(effect).title), extent(effect)];
-  const content = disclosure(key, title, [remedy(effect), observation(effect)]);
-  const buttons = effect.code === "messages-parked" && toolbar(...actions(effect));
-  return html("div", { class: "effect", "data-key": key }, content, buttons);
+  const buttons = toolbar(...actions(effect));
+  const needsAction = effect.code === "messages-parked";
+  const content = disclosure(key, title, [remedy(effect), observation(effect), !needsAction && buttons]);
+  return html("div", { class: "effect", "data-key": key }, content, needsAction && buttons);
 }
 
 /** @param {Condition} cause @param {Condition[]} conditions */
@@ -143,8 +193,8 @@ export function conditionList(conditions) {
 
 /** A link to Overview that counts the causes that need an operator, and names the worst. @param {Condition[]} conditions */
 export function conditionLine(conditions) {
-  const problems = causesOf(conditions).filter((it) => it.severity !== "info");
-  const worst = problems.find((it) => it.severity === "page") ?? problems[0];
+  const problems = problemsOf(conditions);
+  const [worst] = problems;
   if (!worst) return null;
   const { tone, label } = SEVERITIES[worst.severity];
   const count = problems.length;

@@ -18,12 +18,13 @@ function quote(text) {
 }
 
 /**
- * Each {name} follows its flag, or is a positional topic.
+ * Each {name} follows its flag, or is positional.
  * @param {string} template @param {(name: string) => string} valueOf
  */
 export function fillCommand(template, valueOf) {
   return template.replaceAll(/(?:(--[\w-]+) )?\{(\w+)\}/g, (_, flag, name) => {
     const value = valueOf(name);
+    if (value.startsWith("-") && !flag && name !== "topic") return name.toUpperCase();
     if (value.startsWith("-")) return `${flag ?? "--topic"}=${quote(value)}`;
     return flag ? `${flag} ${quote(value)}` : quote(value);
   });

@@ -1,13 +1,13 @@
 // The top of each page: a headline, the counters and the conditions.
 
-/** @import {Status} from "./types.js" */
+/** @import {Condition, Status} from "./types.js" */
 /** @import {Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
 import { getStatus } from "./api.js";
-import { causesOf, conditionLine, conditionList } from "./conditions.js";
+import { conditionLine, conditionList, problemsOf } from "./conditions.js";
 import { html } from "./dom.js";
-import { formatDuration, formatNumber } from "./format.js";
+import { formatDuration, formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, missingProxies } from "./panel.js";
 import { href } from "./route.js";
@@ -23,34 +23,54 @@ const SEND_FAILURES = [
   "no-broker",
 ];
 
-/** What producers and consumers notice. @param {Status} status */
-function symptoms({ conditions, late, atMs, oldestMs }) {
+/** @param {Status} status */
+function lateness({ conditions, late, atMs, oldestMs }) {
   const duration = formatDuration(Math.max(0, atMs - (oldestMs ?? atMs)));
-  const urgent = conditions.filter((it) => it.severity !== "info");
-  const all = [
-    urgent.some((it) => SEND_FAILURES.includes(it.code)) && t("Delayed sends are failing"),
-    late > 0 && t("{messages} late, the oldest by {duration}", { messages: messageCount(late), duration }),
-  ];
-  return all.filter(Boolean).join(" · ");
+  const text = t("{messages} late, the oldest by {duration}", { messages: messageCount(late), duration });
+  const end = lastEnd(conditions, "rate-limited");
+  if (!end) return text;
+  const values = { text, time: formatTime(end) };
+  return conditions.some((it) => it.code === "messages-late")
+    ? t("{text}, some because of a rate limit, until {time} or later", values)
+    : t("{text}, because of a rate limit, until {time} or later", values);
 }
 
-/** Says that no message is late only if nothing is urgent. @param {Status} status @returns {{tone: Tone, text: string}} */
+/** Among the conditions that delay messages. @param {Condition[]} conditions @param {string} code */
+const lastEnd = (conditions, code) =>
+  Math.max(0, ...conditions.filter((it) => it.code === code && it.count).map((it) => it.endsMs ?? 0));
+
+/** What producers and consumers notice. @param {Status} status */
+function symptoms(status) {
+  const { conditions, late, paused, parked, inDoubt } = status;
+  const pauseEnd = lastEnd(conditions, "topic-paused");
+  const isIncomplete = status.incomplete || missingProxies(status) || status.lost?.length;
+  return [
+    conditions.some((it) => it.severity !== "info" && SEND_FAILURES.includes(it.code)) &&
+      t("Delayed sends are failing"),
+    late > 0 && lateness(status),
+    (parked + inDoubt > 0 || (paused > 0 && !pauseEnd)) && t("Some due messages are not being delivered"),
+    pauseEnd && t("{messages} paused until {time}", { messages: messageCount(paused), time: formatTime(pauseEnd) }),
+    status.missing.length > 0 && t("A proxy is not ready"),
+    isIncomplete && late === 0 && t("Not all messages are counted, so some may be late"),
+  ];
+}
+
+/** @param {Condition[]} problems */
+function problemSummary(problems) {
+  const [count, urgent] = [problems.length, problems.filter((it) => it.severity === "page").length];
+  if (count === 0) return "";
+  if (count === 1) return urgent ? t("1 problem needs action now") : t("1 problem needs attention");
+  return urgent
+    ? t("{count} problems, {urgent} urgent", { count, urgent })
+    : t("{count} problems need attention", { count });
+}
+
+/** Has the tone of the worst finding. @param {Status} status @returns {{tone: Tone, text: string}} */
 function headline(status) {
-  const text = symptoms(status);
-  if (text) return { tone: "bad", text };
-  const causes = causesOf(status.conditions);
-  const count = causes.filter((it) => it.severity === "page").length;
-  if (count === 1) return { tone: "bad", text: t("1 problem needs action now") };
-  if (count > 1) return { tone: "bad", text: t("{count} problems need action now", { count }) };
-  if (status.missing.length > 0) return { tone: "bad", text: t("A proxy is not ready") };
-  if (status.parked + status.inDoubt + status.paused > 0) {
-    return { tone: "warning", text: t("Some due messages are not being delivered") };
-  }
-  if (missingProxies(status)) return { tone: "warning", text: t("No message is late at the proxies that responded") };
-  if (causes.some((it) => it.severity === "ticket")) {
-    return { tone: "warning", text: t("No message is late, but something needs attention") };
-  }
-  return { tone: "good", text: t("No message is late") };
+  const problems = problemsOf(status.conditions);
+  const text = [...symptoms(status), problemSummary(problems)].filter(Boolean).join(" · ");
+  if (!text) return { tone: "good", text: t("No message is late") };
+  return { tone: problems[0]?.severity === "page" || status.missing.length > 0 ? "bad" : "warning", text };
 }
 
 /** @param {Status} status */
@@ -76,7 +96,9 @@ export const statusPanel = (isBrief) =>
     load: getStatus,
     render(status) {
       const { tone, text } = headline(status);
-      const summary = html("div", { class: `summary ${tone}` }, html("h2", {}, text), counters(status));
+      // It replaces good news while the panel's data is outdated.
+      const unknown = tone === "good" && html("strong", { class: "unknown" }, t("The current state is unknown"));
+      const summary = html("div", { class: `summary ${tone}` }, html("h2", {}, text), unknown, counters(status));
       return [summary, isBrief ? conditionLine(status.conditions) : conditionList(status.conditions)];
     },
   });

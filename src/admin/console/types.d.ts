@@ -25,6 +25,8 @@ export interface Condition {
   detail?: string;
   remedy: string;
   count?: number;
+  limit?: number;
+  endsMs?: number;
   causedBy?: string;
   proxies?: string[];
 }
@@ -68,6 +70,7 @@ export interface ExpiredHandled extends Merged {
 }
 
 export interface Status extends Merged {
+  incomplete?: boolean;
   pending: number;
   overdue: number;
   late: number;
@@ -324,6 +327,7 @@ export interface Interval {
 export interface AuditEntry {
   at: string;
   who: string;
+  client?: string;
   request: string;
   body?: string;
   status: number;

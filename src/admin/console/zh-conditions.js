@@ -76,7 +76,7 @@ export const zhConditions = {
   "topic-quota": {
     title: "主题 {topic} 的待投递消息已达到配额的 90%",
     remedy:
-      "达到 100% 后，该主题的延时消息会被拒绝，其消费重试则改用 Broker 的延时。请停止其生产者、取消消息，或用 `quota` 提高配额。",
+      "达到 100% 后，该主题的延时消息会被拒绝，其消费重试则改用 Broker 的延时。请停止其生产者、取消消息，或提高配额：`quota {topic} MESSAGES`。",
   },
   "retry-delays-ignored": {
     title: "{topic} 的消费重试没有按 --retry-delays 执行",
@@ -89,16 +89,16 @@ export const zhConditions = {
   },
   "quota-exceeded": {
     title: "主题 {topic} 的配额已用完，延时消息被拒绝",
-    remedy: "请用 `quota {topic} MESSAGES` 提高配额，或停止其生产者并取消消息。",
+    remedy: "请停止其生产者并取消消息，或提高配额：`quota {topic} MESSAGES`。",
   },
   "series-expired": {
     title: "主题 {topic} 的周期消息有一次触发已过期，没有投递",
     remedy:
-      "除非这是最后一次触发，周期消息会继续。`find NAME` 显示最近的执行记录，`run {topic} --name NAME` 可立即触发一次。",
+      "除非这是最后一次触发，周期消息会继续。可查看其执行记录：`find --topic {topic} --name NAME`，或立即触发一次：`run {topic} --name NAME`。",
   },
   "series-paused": {
     title: "主题 {topic} 有周期消息已暂停，其触发会被跳过",
-    remedy: "`resume {topic} --name NAME` 可结束暂停。",
+    remedy: "可通过人工干预列表结束各项暂停。",
   },
   "series-duplicated": {
     title: "主题 {topic} 的一条周期消息存在两份，其触发可能送达两次",
@@ -115,7 +115,7 @@ export const zhConditions = {
   damage: {
     title: "磁盘上发现损坏的记录",
     remedy:
-      "文件名见日志。若未启用复制日志，请先用 `evacuate` 将消息迁移到另一块磁盘上的定时代理。然后在完好的磁盘上用空目录重启；复制日志会在其中恢复消息。请保留旧目录，其中可能还有其他消息。",
+      "文件名见日志。若未启用复制日志，请先用 `evacuate --to HOST:PORT` 将消息迁移到另一块磁盘上的定时代理。然后在完好的磁盘上用空目录重启；复制日志会在其中恢复消息。请保留旧目录，其中可能还有其他消息。",
   },
   "slots-set-aside": {
     title: "无法确定部分消息是否已取消，这些消息已被隔离",
@@ -131,11 +131,12 @@ export const zhConditions = {
   },
   "messages-expired": {
     title: "有文件保存着已过期而未投递的消息",
-    remedy: "`expired` 可列出这些消息。请运行 `expired --deliver` 或 `expired --discard`。",
+    remedy: "请先查看这些消息：`expired`。然后投递：`expired --deliver`，或丢弃：`expired --discard`。",
   },
   "handoff-in-doubt": {
     title: "迁移被中断，相关消息暂不投递",
-    remedy: "请启动目标定时代理；如果它已永久丢失，请使用 `handoff` 命令。`migrate` 中断后请使用 `handoff`。",
+    remedy:
+      "请启动目标定时代理。如果它已永久丢失，或中断的是 migrate，请用 `handoff` 查看该次转移，再用 `handoff --owner OWNER` 把消息交给 source 或 target。",
   },
   "no-name-server": {
     title: "所有 NameServer 均无响应",
@@ -155,11 +156,12 @@ export const zhConditions = {
   },
   "broker-unreachable": {
     title: "无法连接 Broker {broker}",
-    remedy: "请启动它，或确保定时代理能访问它的 brokerIP1。如果它不再恢复，请使用 `redirect` 重定向。",
+    remedy:
+      "请启动它，或确保定时代理能访问它的 brokerIP1。如果它不再恢复，请重定向其消息：`redirect {broker} NEW_BROKER`。",
   },
   "broker-failing": {
     title: "向 Broker {broker} 投递失败",
-    remedy: "请检查它的负载、磁盘和日志，或使用 `redirect` 改投到其他 Broker。",
+    remedy: "请检查它的负载、磁盘和日志，或重定向其消息：`redirect {broker} NEW_BROKER`。",
   },
   "broker-settings": {
     title: "Broker {broker} 的版本或配置需要关注",
@@ -179,29 +181,29 @@ export const zhConditions = {
   },
   "messages-parked": {
     title: "主题 {topic} 发往 Broker {broker} 的消息已搁置",
-    remedy: "`parked` 可显示原因。排除后运行 `redrive`，或等待每小时一次的重试。",
+    remedy: "请查看原因：`parked`。排除后等待每小时一次的重试，或立即重试：`redrive --topic {topic}`。",
   },
   "messages-late": {
     title: "主题 {topic} 发往 Broker {broker} 的消息逾期",
-    remedy: "请检查该主题的限流，以及 Broker 和定时代理的负载。",
+    remedy: "请检查 Broker 和定时代理的负载。",
   },
   "topic-paused": {
     title: "主题 {topic} 已暂停",
-    remedy: "`resume` 可结束暂停。",
+    remedy: "请等待暂停结束，或恢复该主题：`resume {topic}`。",
   },
   "rate-limited": {
-    title: "主题 {topic} 因限流而逾期",
-    remedy: "`rate` 可修改或解除限流。",
+    title: "主题 {topic} 的消息因限流而逾期",
+    remedy: "如果耗时太长，请调高限流值：`rate {topic} PER_SECOND`，或解除限流：`rate {topic} off`。",
   },
   "peer-unreachable": {
     title: "对等定时代理 {peer} 未返回有效响应",
     remedy:
-      "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请把它从 --peers 或 --group 中去掉，并使用 `peers --remove`。",
+      "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请把它从 --peers 或 --group 中去掉，并运行 `peers --remove {peer}`。",
   },
   "shared-topic": {
     title: "取消和命名发送失败，因为某个非对等定时代理持有其主题的消息",
     remedy:
-      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或只保留一个，并对其余的执行 evacuate。如果另一个定时代理已永久停止，请用它的存储 ID 运行 `peers --remove`。",
+      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或只保留一个，并对其余的执行 evacuate。如果另一个定时代理已永久停止，请用它的存储 ID 运行 `peers --remove STORE_ID`。",
   },
   "discovery-rejected": {
     title: "此定时代理无法查找非对等定时代理",
@@ -214,7 +216,8 @@ export const zhConditions = {
   },
   "journal-starting": {
     title: "定时代理尚未恢复其复制日志",
-    remedy: "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover` 结束等待。",
+    remedy:
+      "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover NAME` 结束等待。",
   },
   "journal-taken-over": {
     title: "定时代理 {journal} 的消息正由其备用定时代理投递",
@@ -222,7 +225,8 @@ export const zhConditions = {
   },
   "journal-unavailable": {
     title: "Broker {broker} 上的复制日志 {journal} 无法写入",
-    remedy: "请保留数据目录并排除故障。如果该 Broker 已永久丢失，请使用 `redirect --force`。",
+    remedy:
+      "请保留数据目录并排除故障。如果该 Broker 已永久丢失，请在没有租约的情况下重定向其消息：`redirect {broker} NEW_BROKER --force`。",
   },
   "journal-standby-blocked": {
     title: "备用定时代理无法接管 Broker {broker} 上的复制日志 {journal}",
@@ -263,7 +267,7 @@ export const zhConditions = {
   },
   "journal-not-recovered": {
     title: "Broker {broker} 上的复制日志 {journal} 中的消息尚未恢复",
-    remedy: "请启动该 Broker；如果它已改名，请使用 `redirect`。",
+    remedy: "请启动该 Broker。如果它已改名，请重定向其消息：`redirect {broker} NEW_BROKER`。",
   },
   "journal-orphaned": {
     title: "Broker {broker} 上的复制日志 {journal} 没有所有者",
@@ -284,7 +288,7 @@ export const zhConditions = {
   },
   "journal-set-aside": {
     title: "可能已被其他定时代理投递或取消的消息已被隔离",
-    remedy: "请用 `import --again` 从 journal/set-aside/ 恢复缺失的消息，然后删除这些文件。",
+    remedy: "请用 `import --again FILE` 从 journal/set-aside/ 恢复缺失的消息，然后删除这些文件。",
   },
   other: {
     title: "另一版本的对等定时代理报告了问题",

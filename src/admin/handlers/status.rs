@@ -37,6 +37,7 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let mut merged = all.merge()?;
     merged.body.overrides = in_effect;
     merged.body.says = merged.body.summary(&excluded);
+    merged.body.incomplete = merged.body.is_incomplete(&excluded);
     if call.scope.is_limited() && !call.is_forwarded() {
         // They lack their counts, and serve only the summary.
         merged.body.journals.clear();

@@ -303,20 +303,24 @@ mod tests {
             healthy.summary(&[]),
             "1 message is pending, none is late; no accepted message was lost"
         );
-        assert!(
-            healthy
-                .summary(&["b".into()])
-                .ends_with("messages at b are not counted: no valid response")
+        assert_eq!(
+            healthy.summary(&["b".into()]),
+            "1 message is pending, and uncounted ones may be late; messages at b are not counted: \
+             no valid response"
         );
+        let conditions = vec![ConditionCode::DiskLow.condition()];
+        let summary = Status { conditions, ..healthy.clone() }.summary(&[]);
+        assert!(summary.starts_with("the free disk space is close to --min-free; 1 "), "{summary}");
         let starting = vec![ConditionCode::Starting.condition()];
         let starting = Status { conditions: starting, ..healthy }.summary(&[]);
         assert!(starting.contains("not counted yet") && !starting.contains("lost"), "{starting}");
+        assert!(!starting.contains("none is late"), "{starting}");
         let states =
             topics(&[], &overview(), &Overrides::default(), &DeliveryRates::default(), NOW);
         let mut degraded = status(&states, &overview(), NOW);
         let clusters = BTreeMap::from(["a", "b"].map(|it| (it.to_owned(), "main".to_owned())));
         add_commands(&mut degraded.causes, &clusters, &Overrides::default(), &Default::default());
-        degraded.conditions = conditions(&overview(), &degraded.causes, NOW);
+        degraded.conditions = conditions(&overview(), &degraded.causes, &states, NOW);
         assert_eq!(
             degraded.summary(&[]),
             "deliveries to broker b fail; 12,400 messages are late, the oldest by 9m; 3 are \
@@ -397,7 +401,7 @@ mod tests {
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Overrides::default(), &DeliveryRates::default(), NOW);
         let mut status = status(&states, &overview, NOW);
-        status.conditions = conditions(&overview, &status.causes, NOW);
+        status.conditions = conditions(&overview, &status.causes, &states, NOW);
         let summary = status.summary(&[]);
         let why = "topic orders is not writable on broker b;";
         assert!(summary.contains(why), "{summary}");

@@ -98,7 +98,8 @@ impl StatusService {
         topics: &[Topic],
         scope: &TopicScope,
     ) -> Vec<Condition> {
-        let mut all = delivery_conditions::conditions(overview, causes, self.timers.now_ms());
+        let mut all =
+            delivery_conditions::conditions(overview, causes, topics, self.timers.now_ms());
         all.extend(self.service_conditions(scope));
         all.extend(self.process_conditions());
         all.extend(self.store_conditions());

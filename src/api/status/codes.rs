@@ -27,7 +27,8 @@ impl Severity {
     }
 }
 
-/// The texts name a condition's parameters in braces.
+/// The texts name a condition's parameters in braces. A remedy has whole commands, without the name
+/// of the program. The console leaves out those after a colon, because it has buttons for them.
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
     pub(crate) severity: Severity,
@@ -170,8 +171,9 @@ condition_codes! {
     TopicQuota = "topic-quota" {
         severity: Ticket,
         title: "Topic {topic} has at least 90% of the pending messages that its quota allows",
-        remedy: "At 100%, its delayed sends are rejected, or its retries get the broker's delay. \
-             Stop its producer, cancel messages, or raise the quota with `quota`.",
+        remedy: "At 100%, its delayed sends are rejected, or its retries get the broker's \
+             delay. Stop its producer, cancel messages, or raise the quota: `quota {topic} \
+             MESSAGES`.",
     }
     RetryDelaysIgnored = "retry-delays-ignored" {
         severity: Ticket,
@@ -187,19 +189,19 @@ condition_codes! {
     QuotaExceeded = "quota-exceeded" {
         severity: Page,
         title: "Delayed sends to topic {topic} are rejected because its quota is used up",
-        remedy: "Raise it with `quota {topic} MESSAGES`, or stop its producer and cancel \
-             messages.",
+        remedy: "Stop its producer and cancel messages, or raise the quota: `quota {topic} \
+             MESSAGES`.",
     }
     SeriesExpired = "series-expired" {
         severity: Ticket,
         title: "An occurrence of a series in topic {topic} has expired, and was not delivered",
-        remedy: "Unless that was its last one, the series continues. `find NAME` shows its runs, \
-             and `run {topic} --name NAME` delivers one now.",
+        remedy: "Unless that was its last one, the series continues. Check its runs: `find \
+             --topic {topic} --name NAME`, or deliver one now: `run {topic} --name NAME`.",
     }
     SeriesPaused = "series-paused" {
         severity: Info,
         title: "Series of topic {topic} are paused, and skip their occurrences",
-        remedy: "`resume {topic} --name NAME` ends a pause.",
+        remedy: "The list of overrides shows how to end each pause.",
     }
     SeriesDuplicated = "series-duplicated" {
         severity: Info,
@@ -222,9 +224,10 @@ condition_codes! {
     Damage = "damage" {
         severity: Page,
         title: "Corrupt records were found on disk",
-        remedy: "The log names the file. Without a journal, first `evacuate` the messages to a \
-             proxy on another disk. Then restart on an empty directory on a sound disk; a journal \
-             recovers its messages there. Keep the old directory, which may have others.",
+        remedy: "The log names the file. Without a journal, first move the messages to a \
+             proxy on another disk with `evacuate --to HOST:PORT`. Then restart on an empty \
+             directory on a sound disk; a journal recovers its messages there. Keep the old \
+             directory, which may have others.",
     }
     SlotsSetAside = "slots-set-aside" {
         severity: Page,
@@ -244,12 +247,15 @@ condition_codes! {
     MessagesExpired = "messages-expired" {
         severity: Ticket,
         title: "Expired messages were saved to files instead of being delivered",
-        remedy: "`expired` lists them. Run `expired --deliver` or `expired --discard`.",
+        remedy: "Review them: `expired`. Then deliver them: `expired --deliver`, or \
+             discard them: `expired --discard`.",
     }
     HandoffInDoubt = "handoff-in-doubt" {
         severity: Page,
         title: "A transfer was interrupted, and its messages are not delivered",
-        remedy: "Start the target proxy, or use the `handoff` command if it is lost for good. After `migrate`, use `handoff`.",
+        remedy: "Start the target proxy. If it is lost for good, or after a migration, \
+             review the transfer with `handoff`, and give the messages to the source or the \
+             target with `handoff --owner OWNER`.",
     }
     NoNameServer = "no-name-server" {
         severity: Ticket,
@@ -276,13 +282,14 @@ condition_codes! {
     BrokerUnreachable = "broker-unreachable" {
         severity: Page,
         title: "Broker {broker} is unreachable",
-        remedy: "Start it, or make its brokerIP1 reachable from the proxy. If it will not return, \
-             use `redirect`.",
+        remedy: "Start it, or make its brokerIP1 reachable from the proxy. If it will not \
+             return, redirect its messages: `redirect {broker} NEW_BROKER`.",
     }
     BrokerFailing = "broker-failing" {
         severity: Page,
         title: "Deliveries to broker {broker} fail",
-        remedy: "Check its load, disk and log, or use `redirect` to deliver to another broker.",
+        remedy: "Check its load, disk and log, or redirect its messages: `redirect \
+             {broker} NEW_BROKER`.",
     }
     BrokerSettings = "broker-settings" {
         severity: Ticket,
@@ -309,35 +316,37 @@ condition_codes! {
     MessagesParked = "messages-parked" {
         severity: Ticket,
         title: "Messages of topic {topic} for broker {broker} are parked",
-        remedy: "`parked` shows the reason. Fix it, then run `redrive` or wait for the hourly \
-             retry.",
+        remedy: "Look up the reason: `parked`. Fix it, then wait for the hourly retry, or \
+             retry them now: `redrive --topic {topic}`.",
     }
     MessagesLate = "messages-late" {
         severity: Page,
         title: "Messages of topic {topic} for broker {broker} are late",
-        remedy: "Check the topic's rate limit, and the load of the broker and the proxy.",
+        remedy: "Check the load of the broker and the proxy.",
     }
     TopicPaused = "topic-paused" {
         severity: Info,
         title: "Topic {topic} is paused",
-        remedy: "`resume` ends the pause.",
+        remedy: "Wait for the end of the pause, or resume the topic: `resume {topic}`.",
     }
     RateLimited = "rate-limited" {
-        severity: Info,
-        title: "A rate limit delays topic {topic}",
-        remedy: "`rate` changes or removes the limit.",
+        severity: Ticket,
+        title: "Messages of topic {topic} are late because of its rate limit",
+        remedy: "If that takes too long, raise the limit: `rate {topic} PER_SECOND`, or \
+             remove it: `rate {topic} off`.",
     }
     PeerUnreachable = "peer-unreachable" {
         severity: Ticket,
         title: "Peer {peer} gives no valid response",
-        remedy: "Start it, and check its --admin address and its tokens. If it is gone for good, \
-             take it out of --peers or --group, and use `peers --remove`.",
+        remedy: "Start it, and check its --admin address and its tokens. If it is gone for \
+             good, take it out of --peers or --group, and run `peers --remove {peer}`.",
     }
     SharedTopic = "shared-topic" {
         severity: Page,
         title: "Cancels and named sends fail, because a proxy that is not a peer has their topic",
-        remedy: "Put all proxies of a topic into one --group or --peers list, or evacuate all but \
-             one. If the other proxy has stopped for good, use `peers --remove` with its store id.",
+        remedy: "Put all proxies of a topic into one --group or --peers list, or evacuate \
+             all but one. If the other proxy has stopped for good, run `peers --remove \
+             STORE_ID` with its store id.",
     }
     // No alert, because it is harmless if all proxies are peers.
     DiscoveryRejected = "discovery-rejected" {
@@ -356,8 +365,8 @@ condition_codes! {
     JournalStarting = "journal-starting" {
         severity: Ticket,
         title: "The proxy has not recovered its journal yet",
-        remedy: "Wait; `journal` shows the state of each queue. `journal --force-takeover` ends \
-            the wait for a peer's queue that cannot be copied.",
+        remedy: "Wait; `journal` shows the state of each queue. `journal --force-takeover \
+             NAME` ends the wait for a peer's queue that cannot be copied.",
     }
     JournalTakenOver = "journal-taken-over" {
         severity: Info,
@@ -367,8 +376,9 @@ condition_codes! {
     JournalUnavailable = "journal-unavailable" {
         severity: Page,
         title: "Journal {journal} on broker {broker} cannot be written",
-        remedy: "Keep the data directory, and fix the cause. If the broker is lost for good, use \
-             `redirect --force`.",
+        remedy: "Keep the data directory, and fix the cause. If the broker is lost for \
+             good, redirect its messages without a lease: `redirect {broker} NEW_BROKER \
+             --force`.",
     }
     JournalStandbyBlocked = "journal-standby-blocked" {
         severity: Ticket,
@@ -425,7 +435,8 @@ condition_codes! {
     JournalNotRecovered = "journal-not-recovered" {
         severity: Page,
         title: "Messages of journal {journal} on broker {broker} are not recovered",
-        remedy: "Start their broker, or use `redirect` if it was renamed.",
+        remedy: "Start their broker. If it was renamed, redirect its messages: `redirect \
+             {broker} NEW_BROKER`.",
     }
     JournalOrphaned = "journal-orphaned" {
         severity: Ticket,
@@ -451,8 +462,8 @@ condition_codes! {
     JournalSetAside = "journal-set-aside" {
         severity: Page,
         title: "Messages that another proxy may have delivered or cancelled are set aside",
-        remedy: "Restore those that are missing from journal/set-aside/ with `import --again`, \
-             then delete the files.",
+        remedy: "Restore those that are missing from journal/set-aside/ with `import \
+             --again FILE`, then delete the files.",
     }
     Other = "other" {
         severity: Ticket,

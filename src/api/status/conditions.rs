@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::codes::{ConditionCode, Severity};
-use crate::api::is_default;
+use crate::api::{combine, is_default};
 use crate::util::shell::fill_command;
 
 /// What a condition concerns.
@@ -40,6 +40,12 @@ pub(crate) struct Condition {
     /// The number of affected messages or records, if it is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) count: u64,
+    /// The rate limit that causes it, per second and proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) limit: Option<u32>,
+    /// When a pause ends, or the earliest end of the backlog at a rate limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ends_ms: Option<i64>,
     /// The id of the condition that is the root cause of this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) caused_by: Option<String>,
@@ -111,6 +117,8 @@ impl ConditionCode {
             remedy: params.fill(definition.remedy),
             params,
             count: 0,
+            limit: None,
+            ends_ms: None,
             caused_by: None,
             proxies: Vec::new(),
         }
@@ -128,6 +136,11 @@ impl Condition {
         Self { count, ..self }
     }
 
+    /// Whether it is a cause that needs an operator.
+    pub(crate) fn is_problem(&self) -> bool {
+        self.caused_by.is_none() && self.severity != Severity::Info
+    }
+
     /// The condition in one line.
     pub(crate) fn sentence(&self) -> String {
         match self.detail.as_str() {
@@ -140,6 +153,8 @@ impl Condition {
     pub(crate) fn absorb(&mut self, other: Self) {
         self.severity = self.severity.min(other.severity);
         self.count = self.count.saturating_add(other.count);
+        combine(&mut self.limit, other.limit, Ord::max);
+        combine(&mut self.ends_ms, other.ends_ms, Ord::max);
         if self.detail.is_empty() {
             self.detail = other.detail;
         } else if self.proxies == other.proxies && !self.detail.contains(&other.detail) {
@@ -178,8 +193,13 @@ mod tests {
                 words.push(value.to_owned());
             } else if let Some(flag) = words.last_mut().filter(|it| it.starts_with("--")) {
                 *flag = format!("{flag}={value}");
+            } else if word == "{broker}" {
+                words.push("BROKER".to_owned());
             } else {
-                assert_eq!(word, "{topic}", "only a topic may be positional: {template}");
+                assert_eq!(
+                    word, "{topic}",
+                    "only a topic or a broker may be positional: {template}"
+                );
                 words.push(format!("--topic={value}"));
             }
         }

@@ -1,6 +1,6 @@
 //! The one-sentence summary of a status response.
 
-use super::{Condition, ConditionCode, Severity, Status};
+use super::{Condition, ConditionCode, Status};
 use crate::api::journal::{JournalQueue, Role};
 use crate::config::units::Millis;
 
@@ -12,26 +12,14 @@ impl Status {
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
         let conditions = &self.conditions;
         let mut parts = main_titles(conditions);
-        parts.push(match self.late {
-            0 => format!(
-                "{}, none is late",
-                count(self.pending, "message is pending", "messages are pending")
-            ),
-            late => {
-                let age = self.at_ms.saturating_sub(self.oldest_ms.unwrap_or(self.at_ms)).max(0)
-                    / 1_000
-                    * 1_000;
-                format!(
-                    "{} late, the oldest by {}",
-                    count(late, "message is", "messages are"),
-                    Millis(age.into())
-                )
-            }
-        });
+        parts.push(self.lateness(excluded));
+        let pause = self.remaining(ConditionCode::TopicPaused);
+        let pause = pause.map(|it| format!(" for up to another {it}")).unwrap_or_default();
+        let paused = format!("overdue in paused topics{pause}");
         for (number, state) in [
             (self.in_doubt, "in doubt after an interrupted transfer"),
             (self.parked, "parked"),
-            (self.paused, "overdue in paused topics"),
+            (self.paused, paused.as_str()),
         ] {
             if number > 0 {
                 parts.push(format!("{} {state}", count(number, "is", "are")));
@@ -66,6 +54,50 @@ impl Status {
             parts.push(format!("no {scope} message was lost"));
         }
         parts.join("; ")
+    }
+
+    /// Whether some messages are not counted, so that more may be late.
+    pub(crate) fn is_incomplete(&self, excluded: &[String]) -> bool {
+        use ConditionCode::{JournalOrphaned, JournalStarting, Starting};
+        let has_owner = |queue: &JournalQueue| {
+            self.journals.iter().any(|it| {
+                let is_same = it.journal == queue.journal && it.broker == queue.broker;
+                is_same && matches!(it.role, Role::Owner | Role::Loading | Role::Forced)
+            })
+        };
+        let is_unloaded =
+            |it: &JournalQueue| it.name == it.journal && it.copies > 0 && !has_owner(it);
+        let hides_messages =
+            |it: &Condition| matches!(it.code, Starting | JournalStarting | JournalOrphaned);
+        !excluded.is_empty()
+            || self.conditions.iter().any(hides_messages)
+            || self.journals.iter().any(is_unloaded)
+            || self.unrecovered_queue().is_some()
+    }
+
+    fn lateness(&self, excluded: &[String]) -> String {
+        if self.late == 0 {
+            let pending = count(self.pending, "message is pending", "messages are pending");
+            return match self.is_incomplete(excluded) {
+                true => format!("{pending}, and uncounted ones may be late"),
+                false => format!("{pending}, none is late"),
+            };
+        }
+        let age = whole_seconds(self.at_ms.saturating_sub(self.oldest_ms.unwrap_or(self.at_ms)));
+        let late = count(self.late, "message is", "messages are");
+        let text = format!("{late} late, the oldest by {age}");
+        let Some(remaining) = self.remaining(ConditionCode::RateLimited) else { return text };
+        let has_other_cause =
+            self.conditions.iter().any(|it| it.code == ConditionCode::MessagesLate);
+        let share = if has_other_cause { "some " } else { "" };
+        format!("{text}, {share}because of a rate limit, for at least another {remaining}")
+    }
+
+    /// The time until the last condition with this code ends, among those that delay messages.
+    fn remaining(&self, code: ConditionCode) -> Option<Millis> {
+        let delaying = self.conditions.iter().filter(|it| it.code == code && it.count > 0);
+        let ends_ms = delaying.filter_map(|it| it.ends_ms).max()?;
+        Some(whole_seconds(ends_ms.saturating_sub(self.at_ms)))
     }
 
     /// Finds an unrecovered queue that none of the responding proxies has loaded.
@@ -114,12 +146,21 @@ impl Status {
     }
 }
 
-/// The most urgent causes, each as part of a sentence.
+fn whole_seconds(ms: i64) -> Millis {
+    Millis((ms.max(0) / 1_000 * 1_000).into())
+}
+
+/// The worst problems that the rest of the summary does not report, each as part of a sentence.
 fn main_titles(conditions: &[Condition]) -> Vec<String> {
+    use ConditionCode::{
+        Damage, MessagesLate, MessagesParked, NoNameServer, RateLimited, Starting,
+    };
+    let worst = conditions.iter().filter(|it| it.is_problem()).map(|it| it.severity).min();
     let is_main = |it: &&Condition| {
-        let is_urgent = it.severity == Severity::Page || it.code == ConditionCode::NoNameServer;
-        let is_counted = matches!(it.code, ConditionCode::MessagesLate | ConditionCode::Damage);
-        is_urgent && !is_counted && it.caused_by.is_none()
+        let is_worst = Some(it.severity) == worst || it.code == NoNameServer;
+        let is_counted =
+            matches!(it.code, MessagesLate | RateLimited | MessagesParked | Damage | Starting);
+        it.is_problem() && is_worst && !is_counted
     };
     let lowercase = |condition: &Condition| {
         let mut rest = condition.title.chars();

@@ -131,6 +131,21 @@ fn restart_with_parked_messages() {
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
+fn slow_broker_has_a_backlog() {
+    let mut test = Deployment::new().single();
+    test.hold_everywhere(HOUR);
+    // At most 1,024 messages are in flight, so these take over three minutes.
+    test.broker.inject(ALL_SENDS, Fault::Slow(5_000));
+    for _ in 0..400 {
+        test.hold(A, TOPICS[0], Kind::Batch, 1_000);
+    }
+    test.expect("TimerProxyMessagesLate page messages-late");
+    test.broker.heal();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
 fn rate_limit_is_too_low() {
     let mut test = Deployment::new().single();
     test.hold_everywhere(HOUR);
@@ -140,7 +155,7 @@ fn rate_limit_is_too_low() {
             test.hold(A, topic, Kind::Batch, 1_000);
         }
     }
-    test.expect("TimerProxyMessagesLate page messages-late");
+    test.expect("TimerProxyRateLimited ticket rate-limited");
     for topic in TOPICS {
         test.command(A, &["rate", topic, "off"]);
     }

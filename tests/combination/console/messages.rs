@@ -217,7 +217,7 @@ fn peer_that_is_down_makes_results_partial_and_never_stale() {
 
     console.open("cluster");
     page.wait_for_text("#proxies tbody tr:nth-child(2)", "Unreachable");
-    page.wait_for_text("#status", "No message is late at the proxies that responded");
+    page.wait_for_text("#status", "Not all messages are counted, so some may be late");
     assert_eq!(page.text("main").matches("Incomplete").count(), 1);
     console.finish();
 }

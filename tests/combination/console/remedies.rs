@@ -50,7 +50,7 @@ fn a_paused_series_is_an_override_and_says_so_in_its_details() {
 
     console.api("PUT", "series/pauses?topic=a%7Cb&name=job", "{}");
     console.switch_to_chinese();
-    console.open_until("", "#conditions", "resume 'a|b' --name NAME");
+    console.open_until("", "#conditions", "主题 a|b");
     for left in [1, 0] {
         console.press("#overrides", "resume-series");
         confirm(&console);

@@ -1,6 +1,7 @@
 //! Formats admin API responses for a terminal.
 
 mod expired;
+mod invocation;
 mod journal;
 mod overrides;
 mod status;

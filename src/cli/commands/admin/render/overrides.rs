@@ -1,5 +1,6 @@
 //! Formats the overrides of a status, each with the command that removes it.
 
+use super::invocation::Invocation;
 use super::{Text, cell, json_name, named, nonzero, series_pause};
 use crate::api::series::SeriesPause;
 use crate::api::status::{ActiveOverride, OverrideKind};
@@ -12,6 +13,7 @@ pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
         return;
     }
     let (shown, others) = all.split_at(all.len().min(MAX_ROWS));
+    let invocation = Invocation::current();
     text.line("");
     text.table(shown, |it| {
         [
@@ -19,8 +21,8 @@ pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
             ("OF", cell(&it.subject)),
             ("NAME", it.name.clone()),
             ("MISSING AT", Some(it.missing_at.join(", "))),
-            ("REMOVE WITH", removal(it).and_then(cell)),
             ("DETAILS", details(it)),
+            ("REMOVE WITH", removal(it).map(|it| invocation.complete(&it.to_string()))),
         ]
     });
     text.optional("further overrides in --json", nonzero(others.len()));

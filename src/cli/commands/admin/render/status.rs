@@ -1,8 +1,10 @@
 //! Formats the response of `status`.
 
+use super::invocation::Invocation;
 use super::{Render, Text, journal, json_name, nonzero, overrides};
 use crate::api::status::{Condition, ConditionCode, Status};
 use crate::domain::unfinished::Unfinished;
+use crate::peers::LOCAL;
 
 const MAX_EFFECTS: usize = 10;
 
@@ -56,7 +58,7 @@ fn render_conditions(conditions: &[Condition], text: &mut Text) {
         text.line(format!("{severity} {}: {}", cause.code.definition().name, headline(cause)));
         text.field("  at", cause.proxies.join(", "));
         text.field("  detail", &cause.detail);
-        text.field("  remedy", &cause.remedy);
+        text.field("  remedy", remedy(cause));
         let mut effects = conditions.iter().filter(|it| it.caused_by.as_ref() == Some(&cause.id));
         for effect in effects.by_ref().take(MAX_EFFECTS) {
             text.field("  effect", headline(effect));
@@ -69,9 +71,26 @@ fn render_conditions(conditions: &[Condition], text: &mut Text) {
     }
 }
 
+/// Its commands go to a proxy that has the condition.
+fn remedy(condition: &Condition) -> String {
+    let invocation = Invocation::current();
+    let is_local = condition.proxies.iter().any(|it| it == LOCAL);
+    match condition.proxies.first().filter(|_| !is_local) {
+        Some(peer) => invocation.about_peer(peer).complete_all(&condition.remedy),
+        None => invocation.complete_all(&condition.remedy),
+    }
+}
+
 fn headline(condition: &Condition) -> String {
-    match condition.count {
+    let line = match condition.count {
         0 => condition.title.clone(),
         count => format!("{} ({count})", condition.title),
+    };
+    match (condition.limit, condition.ends_ms.map(Text::time)) {
+        (Some(limit), Some(end)) => {
+            format!("{line}, at {limit} per second and proxy, until {end} or later")
+        }
+        (None, Some(end)) => format!("{line}, until {end}"),
+        (_, None) => line,
     }
 }

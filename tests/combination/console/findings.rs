@@ -1,0 +1,57 @@
+//! The headline, the remedies and the audit log say what is true.
+
+use serde_json::json;
+
+use super::{Console, ORDERS, keys};
+
+#[test]
+fn a_pause_and_a_drain_name_their_cause_and_end_in_one_line() {
+    let console = Console::start(1, &[]);
+    let page = &console.page;
+    console.api("PUT", "rates?topic=Orders", r#"{"perSecond": 1}"#);
+    console.api("PUT", "pauses?topic=Orders", r#"{"for": "1h"}"#);
+    // Only with an expiry is a message held that is already due.
+    console.hold_with(0, ORDERS, &keys(90), -600_000, &[("SCHEDULE_EXPIRE_MS", "86400000")]);
+    console.open_until("", "#status h2", "90 messages paused until 20");
+
+    console.api("DELETE", "pauses?topic=Orders", "");
+    console.open_until("", "#status h2", "because of a rate limit, until 20");
+    page.wait_for_text("#status .summary.warning h2", "1 problem needs attention");
+    page.wait_for_text(".condition.warning .cause", "1 per second and proxy, until 20");
+    page.wait_for_count(".condition", 1);
+    page.wait_for_count(".cause [data-action=remove-limit]", 1);
+    page.wait_for_text(".remedy", "raise the limit, or remove it.");
+
+    console.open_until("audit", "#audit tbody tr", "127.0.0.1");
+    console.finish();
+}
+
+#[test]
+fn one_count_heads_the_problems_and_a_remedy_without_a_button_is_a_whole_command() {
+    let console = Console::start_without_tokens();
+    console.page.wait_for_text("#status h2", "No message is late");
+    console.switch_to_chinese();
+    let texts = console.page.run(
+        "const { conditionLine, conditionList } = await import('/console/conditions.js');
+         const of = (code, severity, params) => ({ id: code, code, severity, params });
+         const all = [
+           of('journal-loss', 'page', { journal: 'a|b', broker: 'x' }),
+           of('messages-parked', 'ticket', { topic: 'T', broker: 'x' }),
+         ];
+         const commands = [...conditionList(all).querySelectorAll('code')];
+         return [conditionLine(all).querySelector('strong'), ...commands].map(it => it.textContent)",
+    );
+    let admin = &console.proxies[0].admin;
+    let command = format!("rocketmq-timer-proxy journal --acknowledge-loss 'a|b' --admin {admin}");
+    assert_eq!(texts, json!(["2 个问题", command]));
+    console.finish();
+}
+
+#[test]
+fn outdated_data_does_not_say_that_no_message_is_late() {
+    let mut console = Console::start(1, &[]);
+    console.page.wait_for_text("#status .summary", "No message is late");
+    console.proxies[0].kill();
+    console.page.wait_for_text("#status .summary", "The current state is unknown");
+    assert!(!console.page.text("#status").contains("No message is late"));
+}
