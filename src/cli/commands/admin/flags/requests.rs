@@ -72,11 +72,7 @@ impl AdminSubcommand {
                 pause(topic, name, &PauseRequest { until: lasts, reason, shorten })
             }
             Self::Resume { topic, name, rate } => resume(topic, name, rate),
-            Self::Skip(it) => {
-                let until = Some(UNTIL_NEXT.into());
-                let body = PauseRequest { until, reason: String::new(), shorten: false };
-                pause(it.topic, Some(it.name), &body)
-            }
+            Self::Skip(it) => skip(it.topic, it.name),
             Self::Run(it) => run_now(Some(it.topic), Some(it.name)),
             Self::Rate { topic, per_second } => rate(topic, per_second),
             Self::Redirect { from, to, permanent, force } => redirect(from, to, permanent, force),
@@ -257,6 +253,11 @@ fn pause(topic: String, name: Option<String>, body: &PauseRequest) -> AdminComma
             put(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }).json(body),
         ),
     }
+}
+
+fn skip(topic: String, name: String) -> AdminCommand {
+    let until = Some(UNTIL_NEXT.into());
+    pause(topic, Some(name), &PauseRequest { until, reason: String::new(), shorten: false })
 }
 
 fn resume(topic: String, name: Option<String>, per_second: Option<u64>) -> AdminCommand {

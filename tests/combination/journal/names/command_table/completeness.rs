@@ -53,7 +53,7 @@ const NEUTRAL_FLAGS: [(&str, &str); 12] = [
 fn requests_with_tokens() -> Vec<&'static str> {
     let mut rows = table::rows();
     rows.retain(|row| {
-        let has_cell = |column: &table::Column| row.cells.iter().any(|it| it.column == *column);
+        let has_cell = |column: &Column| row.cells.iter().any(|it| it.column == *column);
         row.text.starts_with("send ") || TOKENS.iter().all(has_cell)
     });
     rows.into_iter().flat_map(|row| row.requests).collect()
@@ -134,9 +134,9 @@ fn an_id_outside_the_topics_of_a_token_counts_as_unknown() {
     for row in table::rows() {
         let code = |column| row.cells.iter().find(|it| it.column == column).map(|it| it.code);
         let is_only_by_id = row.text.contains("{id}") && !row.text.contains("{topic}");
-        if is_only_by_id && matches!(code(table::Column::AppToken), Some(0 | 200)) {
-            let unknown = code(table::Column::MisspelledName);
-            assert_eq!(code(table::Column::OtherAppToken), unknown, "{}", row.text);
+        if is_only_by_id && matches!(code(Column::AppToken), Some(0 | 200)) {
+            let unknown = code(Column::MisspelledName);
+            assert_eq!(code(Column::OtherAppToken), unknown, "{}", row.text);
             checked += 1;
         }
     }
