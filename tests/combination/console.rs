@@ -10,6 +10,7 @@ mod findings;
 mod messages;
 mod overrides;
 mod parked;
+mod refresh;
 mod remedies;
 mod reverse_proxy;
 mod search;

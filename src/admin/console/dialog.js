@@ -65,9 +65,9 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
     }
   });
   form.addEventListener("keydown", (event) => {
-    // The Enter that has opened the dialog must not confirm it. Nothing is typed into a checkbox.
-    const isAccidental = event.repeat || (event.target instanceof Element && event.target.matches("[type=checkbox]"));
-    if (event.key === "Enter" && isAccidental) event.preventDefault();
+    // The Enter that has opened the dialog must not confirm it, if it is held or pressed twice.
+    const isOnCheckbox = event.target instanceof Element && event.target.matches("[type=checkbox]");
+    if (event.key === "Enter" && (event.repeat || (isDestructive && isOnCheckbox))) event.preventDefault();
   });
   dialog.addEventListener("cancel", (event) => {
     if (controls.disabled || isRequired) event.preventDefault();

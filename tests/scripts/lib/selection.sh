@@ -171,6 +171,8 @@ readonly EXTENDED_COMBINATION=(
     console::messages::peer_that_is_down
     console::overrides::overrides_name
     console::overrides::parked_messages
+    console::refresh::a_click_is_ignored
+    console::refresh::back_closes
     console::remedies::a_paused_series
     console::remedies::a_quota_is_changed
     console::reverse_proxy::console_works_under_a_path_without_tokens

@@ -183,6 +183,8 @@ async fn find_shows_that_a_run_has_failed() {
     let run = found.stdout.lines().find(|line| line.starts_with("run ")).unwrap();
     assert!(run.contains(", consumers: DEAD LETTER (jobs), key "), "{found:?}");
     assert!(conclusion(&proxy, "job").contains("; consumers: DEAD LETTER (jobs)"));
+    let listed = proxy.run(&["list", "--state=series"]);
+    assert!(listed.succeeded() && listed.stdout.contains("DEAD LETTER (jobs)"), "{listed:?}");
 
     assert!(proxy.run(&["skip", TOPIC, "--name", "job"]).succeeded());
     assert!(conclusion(&proxy, "job").starts_with("job in Orders: to be skipped, due at "));
