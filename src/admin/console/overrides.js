@@ -65,24 +65,22 @@ const FACTS = {
 };
 
 /**
- * What the dialog is about to replace. It is read when the dialog opens, and the form does not wait for it.
+ * What the dialog is about to replace. The form does not wait for it.
  * @param {HTMLInputElement} name @param {((topic?: Topic) => string)[]} facts
  */
 function currentState(name, facts) {
-  const element = html("div", { id: "topic-state", role: "status" });
-  const loaded = get("topics").catch(errorText);
-  const draw = async () => {
-    const result = await loaded;
-    if (typeof result === "string") return element.replaceChildren(notice("warning", result));
-    const topic = result.topics.find((it) => it.topic === name.value.trim());
-    const proxies = missingProxies(result);
-    const lines = name.value.trim() ? facts.map((fact) => html("p", {}, fact(topic))) : [];
-    const missing = proxies && dim(t("Without the messages that are known only to {proxies}.", { proxies }));
-    element.replaceChildren(...present([...lines, missing]));
-  };
-  name.addEventListener("input", draw);
-  draw();
-  return element;
+  const panel = new Panel({
+    id: "topic-state",
+    partialText: "Without the messages that are known only to {proxies}.",
+    load: () => get("topics"),
+    render({ topics }) {
+      const topic = topics.find((it) => it.topic === name.value.trim());
+      return name.value.trim() ? facts.map((fact) => html("p", {}, fact(topic))) : [];
+    },
+  });
+  name.addEventListener("input", () => panel.redraw());
+  panel.refresh();
+  return panel.element;
 }
 
 /**

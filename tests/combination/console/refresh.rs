@@ -75,7 +75,7 @@ fn a_click_is_ignored_on_a_row_that_has_just_moved_under_the_pointer() {
     let page = &console.page;
     console.hold(0, ORDERS, &keys(2), HOUR);
     console.open("messages");
-    assert_eq!(console.api("DELETE", "timers/unique-order-0", "").status, 200);
+    // While the page's time stands still, the pointer has just moved, and no periodic refresh applies.
     let ticked = page.run(
         "const { x, y } = document.querySelector('tbody input').getBoundingClientRect();
          const at = { clientX: x + 5, clientY: y + 5, bubbles: true, cancelable: true };
@@ -86,6 +86,8 @@ fn a_click_is_ignored_on_a_row_that_has_just_moved_under_the_pointer() {
          let nowMs = performance.now();
          performance.now = () => nowMs;
          dispatchEvent(new MouseEvent('pointermove', at));
+         const { request } = await import(new URL('console/api.js', location.href));
+         await request('DELETE', 'timers/unique-order-0');
          const body = document.querySelector('#messages .body');
          const replaced = new Promise(done => new MutationObserver(done).observe(body, { childList: true }));
          document.dispatchEvent(new Event('proxy-changed'));
