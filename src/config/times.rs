@@ -1,10 +1,13 @@
 //! Parses and formats points in time: `2026-12-20T03:30:00+08:00`, Unix milliseconds, or a duration
 //! from now such as `30m`. Formatted dates can be parsed again.
 
+mod chinese;
+
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, Time, date};
 use jiff::fmt::strtime;
 
+pub(crate) use self::chinese::to_ascii;
 use super::Invalid;
 use super::units::parse_duration;
 use crate::clock::EpochMs;
@@ -43,6 +46,7 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
                 .to_owned(),
         )
     };
+    let text = to_ascii(text);
     let text = text.trim();
     if text.eq_ignore_ascii_case("now") {
         return Ok(now_ms);
@@ -184,6 +188,9 @@ mod tests {
             ("-1h 30m", -5_399_000),
             ("+1.5h", 5_401_000),
             (" 30min", 1_801_000),
+            ("３０分钟后", 1_801_000),
+            ("1个小时30分前", -5_399_000),
+            ("现在", 1_000),
         ] {
             assert_eq!(parse_time(text, now), Ok(at_ms), "{text}");
         }
@@ -249,6 +256,10 @@ mod tests {
             "12/20/2026 03:30+08:00",
             "--1h",
             "tomorrow",
+            "9点30分",
+            "2026年12月20日 上午12点+08",
+            "2026年12月20日 晚上12点+08",
+            "2026年12月20日 下午",
             "-5",
             "99999999999999999999",
             "5e3",
@@ -273,6 +284,10 @@ mod tests {
             "2026-12-19 16:00 -0330",
             "2026/12/20 3:30 +08:00",
             "2026年12月20日 03:30+08",
+            "２０２６／１２／２０　３：３０　＋０８：００",
+            "2026 年 12 月 20 号 凌晨3点半+08",
+            "2026年12月19日 晚上7时30分0秒 UTC",
+            "2026/12/19 下午 7:30:00 UTC",
             "2026-12-19t19:30z",
             "2026-12-19 19:30 UTC",
         ] {

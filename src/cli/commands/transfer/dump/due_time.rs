@@ -5,7 +5,7 @@ use jiff::civil::DateTime;
 use jiff::tz::{Disambiguation, Offset, TimeZone};
 
 use crate::clock::EpochMs;
-use crate::config::times::{DateError, parse_offset_ms, split_date};
+use crate::config::times::{DateError, parse_offset_ms, split_date, to_ascii};
 use crate::intercept::recurrence::parse_zone;
 
 /// The digits of a time in milliseconds since 1970, from 2001 to 2286.
@@ -55,6 +55,7 @@ pub(super) fn parse_as_of(text: &str, zone: Option<&Zone>) -> Result<EpochMs, Ti
 }
 
 fn parse(text: &str, zone: Option<&Zone>, choice: Disambiguation) -> Result<EpochMs, TimeError> {
+    let text = to_ascii(text);
     let text = text.trim();
     let is_compact = matches!(text.len(), 12 | 14) && text.starts_with("20") && is_digits(text);
     let (local, offset) = if is_compact {
