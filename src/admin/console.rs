@@ -44,6 +44,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "parked",
     "pointer",
     "progress",
+    "proxy-text",
     "route",
     "run-findings",
     "selection",
@@ -57,10 +58,14 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "status",
     "text",
     "text-selection",
+    "time-field",
     "time-input",
+    "topic-field",
     "topics",
+    "undo",
     "zh",
     "zh-conditions",
+    "zh-proxy",
 ];
 /// The content security policy: no external resources and no inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \

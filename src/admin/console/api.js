@@ -1,10 +1,11 @@
 // Requests to the admin API, and their token. URLs are relative, because a reverse proxy may add a path.
 
-/** @import {Access, Merged, Responses} from "./types.js" */
+/** @import {Access, Merged, ProxyText, Responses} from "./types.js" */
 
 import { openDialog } from "./dialog.js";
 import { button, dim, field, input, notice } from "./dom.js";
 import { t } from "./i18n.js";
+import { proxyText } from "./proxy-text.js";
 
 const TOKEN = "token";
 /** A proxy waits up to 35 s for a peer. */
@@ -104,6 +105,14 @@ export async function exportPage(query) {
   };
 }
 
+/** Only a reverse proxy responds without a detail. @param {number} status @param {ProxyText} [detail] */
+function problemText(status, detail) {
+  if (!detail) return t("The proxy did not respond (HTTP {status}).", { status });
+  const lead =
+    status < 500 ? "The proxy has rejected the request: {text}" : "The proxy could not complete the request: {text}";
+  return proxyText(detail, lead);
+}
+
 /** Prompts for a token until the proxy accepts one. @param {string} method @param {string} path @param {string} [body] */
 async function send(method, path, body) {
   for (;;) {
@@ -120,7 +129,7 @@ async function send(method, path, body) {
     const json = await response.json().catch(() => null);
     if (!json?.detail && GATEWAY_ERRORS.includes(response.status)) failWithoutResponse(method)();
     if (response.status !== 401) {
-      throw new ApiError(response.status, json?.detail ?? `HTTP ${response.status}`, json ?? {});
+      throw new ApiError(response.status, problemText(response.status, json?.detail), json ?? {});
     }
     if (token === sessionStorage.getItem(TOKEN)) await signIn(token !== null);
   }

@@ -11,6 +11,7 @@ import { t } from "./i18n.js";
 import { Panel } from "./panel.js";
 import { href, navigate } from "./route.js";
 import { shorten } from "./text.js";
+import { savedCancelsButton } from "./undo.js";
 
 const ENTRIES = 200;
 const MAX_REQUEST_LENGTH = 2_000;
@@ -59,7 +60,11 @@ export function auditView(query) {
   const kind = query.by === "applications" ? "applications" : "operators";
   const by = select("by", { operators: t("Operators"), applications: t("Applications") }, kind);
   const raw = input("raw", "true", { type: "checkbox" });
-  const controls = toolbar(html("label", { class: "check" }, raw, t("Show HTTP requests")), field(t("Changes by"), by));
+  const controls = toolbar(
+    html("label", { class: "check" }, raw, t("Show HTTP requests")),
+    field(t("Changes by"), by),
+    savedCancelsButton(),
+  );
   const panel = new Panel({
     id: "audit",
     heading: [html("h2", {}, t("Audit log")), controls],

@@ -67,7 +67,7 @@ const ACTIONS = {
   "POST import/rows": ({ dryRun }) => (dryRun === "true" ? "validate the rows of a dump" : "import the rows of a dump"),
   "POST import/check": "check an import",
   "POST import/endings": "check how messages have ended",
-  "POST undo": "undo the cancel {id}",
+  "POST undo": ({ step = "0" }) => (step === "0" ? "undo the cancel {backup}" : "continue to undo the cancel {backup}"),
   "POST import/cancels": "import the cancels of an evacuation",
   "POST import/file": "take a stopping peer's file of saved messages",
   "POST evacuate": "transfer messages to proxy {to}",
@@ -124,7 +124,10 @@ export function parseRequest({ request, body = "" }) {
   const id = method === "POST" ? undefined : /^timers\/([^/]+)$/.exec(path)?.[1];
   const route = `${method} ${id ? "timers/{id}" : path}`;
   const parameters = Object.fromEntries(new URLSearchParams(query));
-  return { route, values: { ...parameters, ...bodyValues(route, body), id: id && decodeSegment(id) } };
+  return {
+    route,
+    values: { ...parameters, ...bodyValues(route, body), backup: parameters.id, id: id && decodeSegment(id) },
+  };
 }
 
 /** A duration counts from the request. An invalid time stays as written. @param {string} time @param {string} requestedAt */

@@ -11,6 +11,7 @@ import { formatDuration, formatNumber, formatProxy, formatTime } from "./format.
 import { conditionTexts, t } from "./i18n.js";
 import { redirectButton, removeRedirectButton } from "./overrides.js";
 import { Panel } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
 
 /** @type {Record<Journal["role"], [Tone, Text]>} */
 const ROLES = {
@@ -38,8 +39,8 @@ function brokerHealth({ broker, address, why, failingSince }, conditions) {
   if (own.some((it) => it.code === "broker-unreachable")) return health("bad", t("Unreachable"), since);
   if (!address) return health("bad", t("No master"), since);
   const worst = own.find((it) => it.severity === "page") ?? own.find((it) => it.severity === "ticket");
-  if (since && worst?.severity !== "page") return health("bad", since, why);
-  if (!worst) return why ? health("warning", t("No lease"), why) : health("good", t("No errors"));
+  if (since && worst?.severity !== "page") return health("bad", since, proxyText(why));
+  if (!worst) return why ? health("warning", t("No lease"), proxyText(why)) : health("good", t("No errors"));
   const { tone, label } = SEVERITIES[worst.severity];
   return health(tone, t(label), conditionTexts(worst).title);
 }
@@ -72,7 +73,8 @@ function proxyHealth({ address, reachable, health: state }, status) {
   const cause = own.find(concernsProxy);
   const title = cause && conditionTexts(cause).title;
   if (state.refuses) return health("bad", t("Rejects messages"), title);
-  if (state.missing.length > 0) return health("bad", t("Not ready"), title ?? state.missing.join(", "));
+  const checks = state.missing.join(", ");
+  if (checks) return health("bad", t("Not ready"), title ?? t("Failed checks of /ready: {checks}", { checks }));
   if (cause?.severity === "page") return health("bad", t("Urgent"), title);
   return health(cause?.severity === "ticket" ? "warning" : "good", t("Ready"), title);
 }

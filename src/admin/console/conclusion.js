@@ -5,11 +5,13 @@
 
 import { findingBadge } from "./consumption.js";
 import { dim, html, shortName } from "./dom.js";
-import { formatTime } from "./format.js";
-import { messageCount, t, translateParts } from "./i18n.js";
+import { formatDuration, formatTime } from "./format.js";
+import { language, messageCount, t, translateParts } from "./i18n.js";
 import { isCompleted, messageLabel, stateBadge } from "./message-search.js";
+import { proxyText } from "./proxy-text.js";
 import { messagesLink } from "./route.js";
 import { shorten } from "./text.js";
+import { parseOffset } from "./time-input.js";
 
 const MAX_TEXT_LENGTH = 100;
 
@@ -28,7 +30,7 @@ function absence(text, { conclusion: { searched, history } }) {
   if (searched === "incomplete") return [t("Not found at the proxies that responded.")];
   return [
     t("No message that is held or in the history (up to {history}) has “{text}” as its id, key or name.", {
-      history,
+      history: language() === "en" ? history : formatDuration(parseOffset(history)),
       text,
     }),
     searched === "parts" && ` ${t("No key or name contains it.")}`,
@@ -45,7 +47,7 @@ export function conclusion(key, result) {
     message && !exact && t("No exact match. These keys or names contain “{text}”.", { text }),
     progress && t("The search was stopped, so further messages may match."),
     consumption?.more && t("The consumers of earlier messages were not looked up."),
-    consumptionError && t("The consumers were not looked up: {cause}", { cause: consumptionError }),
+    consumptionError && t("The consumers were not looked up: {cause}", { cause: proxyText(consumptionError) }),
   ].filter(Boolean);
   const links = otherTopics.flatMap((topic) => [" ", messagesLink(topic, { key, topic })]);
   const line = html("strong", {}, ...(message ? summary(message) : absence(text, result)));

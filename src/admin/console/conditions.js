@@ -8,7 +8,7 @@
 import { hasToken } from "./api.js";
 import { badge, html, prose, toolbar } from "./dom.js";
 import { expiredButton } from "./expired.js";
-import { formatProxy, formatTime, localizeTimes } from "./format.js";
+import { formatProxy, formatTime } from "./format.js";
 import { conditionTexts, language, messageCount, t } from "./i18n.js";
 import {
   limitButton,
@@ -18,6 +18,7 @@ import {
   removeLimitButton,
   resumeButton,
 } from "./overrides.js";
+import { proxyText } from "./proxy-text.js";
 import { href, messagesLink } from "./route.js";
 import { fillCommand } from "./shell.js";
 
@@ -157,7 +158,7 @@ function remedy(condition) {
 
 /** @param {Condition} condition */
 function observation(condition) {
-  const detail = condition.detail && t("Observed: {detail}", { detail: localizeTimes(condition.detail) });
+  const detail = condition.detail && t("Observed: {detail}", { detail: proxyText(condition.detail) });
   const text = [detail, !concernsProxy(condition) && reporters(condition)].filter(Boolean).join(" · ");
   return text && html("p", { class: "observation dim" }, prose(text));
 }

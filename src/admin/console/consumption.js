@@ -9,6 +9,7 @@ import { badge, dim, html, table } from "./dom.js";
 import { formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { Panel, SLOW_REFRESH_MS } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
 
 /** @type {Record<WhyUnknown["cause"], Text>} */
 const CAUSES = {
@@ -35,7 +36,7 @@ const FINDINGS = {
 const unknown = (why) => [
   badge("neutral", t("Unknown")),
   why && dim(t(CAUSES[why.cause] ?? CAUSES.failed)),
-  why?.detail && dim(why.detail),
+  why?.detail && dim(proxyText(why.detail)),
 ];
 
 /** @param {GroupReport} group @returns {Child[]} */

@@ -37,7 +37,7 @@ export const html = (tag, attributes = {}, ...children) => fill(document.createE
 export const svg = (tag, attributes, ...children) =>
   fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 
-/** @param {string} label @param {Attributes} attributes @param {() => unknown} onClick */
+/** @param {Child} label @param {Attributes} attributes @param {() => unknown} onClick */
 export function button(label, attributes, onClick) {
   const element = html("button", { type: "button", ...attributes }, label);
   element.addEventListener("click", onClick);
@@ -54,7 +54,7 @@ export function select(name, labels, value) {
 export const input = (name, value, attributes = {}) =>
   html("input", { name, value, autocomplete: "off", spellcheck: "false", maxlength: 1000, ...attributes });
 
-/** @param {string} label @param {HTMLElement} control */
+/** @param {Child} label @param {HTMLElement} control */
 export const field = (label, control) => html("label", { class: "field" }, html("span", {}, label), control);
 
 /** @typedef {"good" | "warning" | "bad" | "neutral"} Tone */

@@ -10,6 +10,7 @@ import { button, dim, html, notice, present, table, toolbar } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, missingProxies } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
 import { messagesLink, navigate } from "./route.js";
 
 /** @param {ExpiredHandled} result */
@@ -22,7 +23,7 @@ function resultNotices(result) {
       dim(t("Skipped, because queued before or replaced: {messages}.", { messages: messageCount(skipped) })),
     discarded > 0 && notice("good", t("Discarded: {messages}.", { messages: messageCount(discarded) })),
     remaining > 0 && notice("warning", t("Still saved: {messages}.", { messages: messageCount(remaining) })),
-    ...reasons.map((it) => notice("bad", it)),
+    ...reasons.map((it) => notice("bad", proxyText(it))),
     proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
     queued + skipped + discarded + remaining === 0 && dim(t("No message matches.")),
   ]).map((it) => html("div", {}, it));

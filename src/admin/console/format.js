@@ -32,12 +32,22 @@ export function formatExactTime(at) {
   return Number.isNaN(shifted.getTime()) ? "" : shifted.toISOString().slice(0, -1).replace("T", " ");
 }
 
-/** With the offset from UTC, because daylight saving repeats an hour. @param {number | string | null | undefined} at */
-export function formatEditableTime(at) {
+/** With the offset from UTC. @param {number | string | null | undefined} at */
+export function formatZonedTime(at) {
   const minutes = isUtc() ? 0 : -new Date(at ?? NaN).getTimezoneOffset();
   if (!formatExactTime(at)) return "";
   const offset = new Date(Math.abs(minutes) * MINUTE).toISOString().slice(11, 16);
   return `${formatExactTime(at).replace(/\.000$/, "")} ${minutes < 0 ? "-" : "+"}${offset}`;
+}
+
+/** The other instant that looks the same, in an hour that daylight saving repeats. @param {number} atMs */
+export const twinTime = (atMs) =>
+  [HOUR / 2, HOUR, -HOUR / 2, -HOUR].map((ms) => atMs + ms).find((it) => formatExactTime(it) === formatExactTime(atMs));
+
+/** Has an offset only if it needs one, because another date may have another. @param {number | string | null | undefined} at */
+export function formatEditableTime(at) {
+  const isRepeated = twinTime(new Date(at ?? NaN).getTime()) !== undefined;
+  return isRepeated ? formatZonedTime(at) : formatExactTime(at).replace(/\.000$/, "");
 }
 
 /** Without the milliseconds. @param {number | string | null | undefined} at */
@@ -54,13 +64,10 @@ export function formatDuration(ms) {
 }
 
 /** @param {number} atMs */
-export function formatRelative(atMs) {
-  const duration = formatDuration(Math.abs(atMs - Date.now()));
-  return atMs >= Date.now() ? t("in {duration}", { duration }) : t("{duration} ago", { duration });
+export function formatRelative(atMs, nowMs = Date.now()) {
+  const duration = formatDuration(Math.abs(atMs - nowMs));
+  return atMs >= nowMs ? t("in {duration}", { duration }) : t("{duration} ago", { duration });
 }
-
-/** Shows the times in a text from the proxy in the chosen zone. @param {string} text */
-export const localizeTimes = (text) => text.replaceAll(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (at) => formatTime(at) || at);
 
 /** The API calls the responding proxy `here`. @param {string | undefined} proxy */
 export const formatProxy = (proxy) => (proxy === "here" ? t("this proxy") : proxy);

@@ -6,12 +6,14 @@
 
 import { ApiError, bulkCancel, changeButton, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, definitions, dim, field, html, input, notice, prose, table } from "./dom.js";
-import { formatEditableTime, formatRelative, formatTime, localizeTimes } from "./format.js";
+import { badge, definitions, dim, html, input, notice, prose, table } from "./dom.js";
+import { formatEditableTime, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { messageLabel, messagePath, ruleText } from "./message-search.js";
 import { missingProxies } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
 import { shorten } from "./text.js";
+import { timeField } from "./time-field.js";
 import { parseTime } from "./time-input.js";
 
 const CONCURRENT_REQUESTS = 4;
@@ -45,7 +47,7 @@ async function changeOne(message, { method, path = messagePath(message.id), body
     // A proxy that gave no result may hold a copy, which would still be delivered.
     const isUnconfirmed = !changed.complete && OUTCOMES[outcome][0] === "good";
     const missing = missingProxies(changed);
-    return { message, outcome: isUnconfirmed ? "undecided" : outcome, why: worst?.why, missing };
+    return { message, outcome: isUnconfirmed ? "undecided" : outcome, why: proxyText(worst?.why), missing };
   } catch (error) {
     return { message, ...failure(error) };
   }
@@ -118,7 +120,7 @@ function report(results, { success, successText }) {
   const columns = [
     { label: t("Keys"), cell: (it) => messageLabel(it.message) },
     { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
-    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(localizeTimes(it.why)) },
+    { label: t("Reason"), kind: "text", isOptional: true, cell: (it) => it.why && prose(it.why) },
   ];
   const partial = proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies }));
   return [html("div", { id: "outcomes" }, ...summary, partial, ...firstRows(columns, others))];
@@ -180,22 +182,10 @@ function reschedule(messages, onDone) {
   const due = input("due", (messages.length === 1 && formatEditableTime(messages[0]?.dueMs)) || "30m", {
     required: true,
   });
-  const parsed = html("p", { id: "new-due", "aria-live": "polite" });
-  const update = () => {
-    try {
-      const { atMs } = parseTime(due.value);
-      if (atMs < Date.now() - 1_000) throw new Error(t("This time is in the past."));
-      parsed.textContent = `${t("New due time")}: ${formatEditableTime(atMs)} (${formatRelative(atMs)})`;
-    } catch (error) {
-      parsed.replaceChildren(prose(errorText(error)));
-    }
-  };
-  due.addEventListener("input", update);
-  update();
   return confirmChange(messages, onDone, {
     title: "Reschedule {messages}?",
     label: "Reschedule",
-    content: [field(t("Time, or duration from now"), due), parsed],
+    content: [timeField(t("Time, or duration from now"), due, "future")],
     change: () => ({ method: "PATCH", body: { due: parseTime(due.value).forApi }, success: "moved" }),
   });
 }

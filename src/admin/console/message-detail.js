@@ -18,6 +18,7 @@ import { isCompleted, isSkipped, messagePath, orEmpty, ruleText, stateBadge, sta
 import { describePause } from "./overrides.js";
 import { Panel, SLOW_REFRESH_MS, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
+import { asProxyText, english } from "./proxy-text.js";
 import { escapeName } from "./text.js";
 
 /** A few compressed kilobytes can be gigabytes of text. */
@@ -71,7 +72,9 @@ function explainEnding({ endedAs, topic, dueMs = 0 }, saved) {
 }
 
 /** The first clause of `why` repeats `endedAs`. The rest may warn of a possible delivery. @param {Message} message */
-const furtherReason = ({ endedAs, why }) => (endedAs ? why?.split("; ").slice(1).join("; ") : why);
+function furtherReason({ endedAs, why }) {
+  return endedAs && why ? asProxyText(english(why).split("; ").slice(1).join("; ")) : why;
+}
 
 /** @param {Message} message @param {AuditEntry[]} log */
 function timeline(message, log) {

@@ -4,10 +4,9 @@
 /** @import {Column} from "./dom.js" */
 /** @import {Filter} from "./message-search.js" */
 
-import { access, get } from "./api.js";
+import { access } from "./api.js";
 import { conclusion } from "./conclusion.js";
 import { findingBadge } from "./consumption.js";
-import { errorText } from "./dialog.js";
 import { button, dim, field, html, input, notice, searchForm, select, shortName, table } from "./dom.js";
 import { formatEditableTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
@@ -24,16 +23,18 @@ import {
 } from "./message-search.js";
 import { Panel, SLOW_REFRESH_MS, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
+import { proxyText } from "./proxy-text.js";
 import { currentRoute, href, navigate } from "./route.js";
 import { SelectionBar } from "./selection-bar.js";
 import { needsScan } from "./selection.js";
 import { shorten } from "./text.js";
+import { timeField } from "./time-field.js";
 import { parseTime } from "./time-input.js";
+import { topicField } from "./topic-field.js";
 
 const DEFAULT_SIZE = "50";
 const SIZES = [DEFAULT_SIZE, "200", "500"];
 const UNLISTED_STATES = ["moved", "ended"];
-const MAX_SUGGESTIONS = 1_000;
 /** RocketMQ's limit for all properties of a message. */
 const MAX_KEY_LENGTH = 32_767;
 const MAX_LABEL_LENGTH = 100;
@@ -43,36 +44,23 @@ const hrefOf = (filter, id) =>
   href(currentRoute().view, { ...filter, size: filter.size === DEFAULT_SIZE ? "" : filter.size, id });
 
 /** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value @param {string} placeholder */
-function timeInput(name, value, placeholder) {
-  const shown = (value.endsWith("Z") && formatEditableTime(value)) || value;
-  const element = input(name, shown, { placeholder });
-  element.addEventListener("input", () => element.setCustomValidity(""));
-  return element;
-}
+const timeInput = (name, value, placeholder) =>
+  input(name, (value.endsWith("Z") && formatEditableTime(value)) || value, { placeholder });
 
-/** @param {HTMLInputElement} element @param {boolean} [isPast] A duration from now must be negative. */
-function readTime(element, isPast = false) {
+/** For the URL. @param {HTMLInputElement} element */
+function readTime(element) {
   const text = element.value.trim();
-  try {
-    const time = text && parseTime(text);
-    if (isPast && time && time.isRelative && time.atMs > Date.now()) {
-      throw new Error(t("This time is in the future. For an hour ago, write -1h."));
-    }
-    return time && !time.isRelative ? time.forApi : text;
-  } catch (error) {
-    element.setCustomValidity(errorText(error));
-    return text;
-  }
+  const time = text && parseTime(text);
+  return time && !time.isRelative ? time.forApi : text;
 }
 
 /** @param {Filter} filter */
 function filterForm(filter) {
   const key = input("key", filter.key, { type: "search", placeholder: "4711", maxlength: MAX_KEY_LENGTH });
-  const topic = input("topic", filter.topic, { list: "topic-names" });
+  const topic = input("topic", filter.topic);
   const contains = input("contains", filter.contains, { placeholder: "promo-", maxlength: MAX_TEXT_BYTES });
   const tag = input("tag", filter.tag, { maxlength: MAX_TEXT_BYTES });
   const client = input("client", filter.client, { placeholder: "10.0.0.7" });
-  const topicNames = html("datalist", { id: "topic-names" });
   const listed = Object.entries(STATES).filter(([name]) => !UNLISTED_STATES.includes(name));
   const states = Object.fromEntries(listed.map(([name, [, label]]) => [name, t(label)]));
   const state = select("state", { "": t("Any held"), ...states }, filter.state);
@@ -88,15 +76,14 @@ function filterForm(filter) {
   const fields = [
     field(t("Id, key or name, or a part"), key),
     field(t("Name or key contains"), contains),
-    field(t("Topic"), topic),
+    topicField(topic),
     field(t("Tag"), tag),
     field(t("State"), state),
     field(t("Client"), client),
-    html("label", { class: "field" }, fromLabel, from),
-    html("label", { class: "field" }, toLabel, to),
-    field(t("Sent from"), sentFrom),
-    field(t("Sent before"), sentTo),
-    topicNames,
+    timeField(fromLabel, from, "any"),
+    timeField(toLabel, to, "any"),
+    timeField(t("Sent from"), sentFrom, "past"),
+    timeField(t("Sent before"), sentTo, "past"),
   ];
   const search = () => {
     const entered = {
@@ -108,21 +95,15 @@ function filterForm(filter) {
       client: client.value.trim(),
       from: readTime(from),
       to: readTime(to),
-      sentFrom: readTime(sentFrom, true),
-      sentTo: readTime(sentTo, true),
+      sentFrom: readTime(sentFrom),
+      sentTo: readTime(sentTo),
     };
-    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...entered, after: "" }));
+    navigate(hrefOf({ ...filter, ...entered, after: "" }));
   };
   const clear = button(t("Clear"), { "data-action": "clear" }, () => navigate(href("messages")));
   const form = searchForm(fields, search, clear);
   updateLabels();
   form.addEventListener("input", updateLabels);
-  const suggest = async () => {
-    // Without suggestions, the field still works.
-    const { topics } = await get("topics").catch(() => ({ topics: [] }));
-    topicNames.replaceChildren(...topics.slice(0, MAX_SUGGESTIONS).map((it) => html("option", { value: it.topic })));
-  };
-  topic.addEventListener("focus", suggest, { once: true });
   return form;
 }
 
@@ -286,7 +267,7 @@ export function messagesView(query) {
     load: (isPeriodic) => bar.load(isPeriodic),
     render: (page) => [
       ...(page.search ? conclusion(key, page.search) : []),
-      page.warning && notice("warning", page.warning),
+      page.warning && notice("warning", proxyText(page.warning)),
       listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
       ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : emptyPage(filter, page)),
       ...endingNotes(state, page.messages),

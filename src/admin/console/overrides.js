@@ -9,7 +9,10 @@ import { badge, dim, field, html, input, notice, present, prose, select, table, 
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, combineMissing, missingProxies } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
+import { timeField } from "./time-field.js";
 import { parseTime } from "./time-input.js";
+import { topicField } from "./topic-field.js";
 
 const MAX_RATE = 1_000_000;
 const MAX_QUOTA = 2 ** 32 - 1;
@@ -31,7 +34,7 @@ export async function apply(method, path, body) {
       redriven !== undefined && notice("good", t("Retrying {messages}.", { messages: messageCount(redriven) })),
       keptPause(result),
       proxies && notice("warning", t("Applied, but not confirmed by {proxies}.", { proxies })),
-      warning && notice("warning", warning),
+      warning && notice("warning", proxyText(warning)),
     ]).map((it) => html("div", {}, it));
   } finally {
     notifyChanged();
@@ -98,7 +101,7 @@ function openTopicDialog(topic, { title, note, facts, fields, submitLabel, submi
   const name = input("topic", topic, { required: true, pattern: ".*\\S.*" });
   return openDialog({
     title: topic ? `${title}: ${topic}` : title,
-    content: [dim(note), !topic && field(t("Topic"), name), ...fields, currentState(name, facts)],
+    content: [dim(note), !topic && topicField(name), ...fields, currentState(name, facts)],
     submitLabel,
     submit: () => submit(name.value.trim()),
   });
@@ -115,7 +118,7 @@ export function pauseButton(topic) {
       note: t("New messages are still accepted. Delivery resumes by itself at the end of the pause."),
       facts: [FACTS.pause],
       fields: [
-        field(t("Duration or end time"), until),
+        timeField(t("Duration or end time"), until, "future"),
         field(t("Reason"), reason),
         html("label", { class: "check" }, shorten, t("Replace a pause that ends later")),
       ],
@@ -280,7 +283,7 @@ function topicOverrides({ topic, paused, limit, notPausedAt, notLimitedAt }) {
 function brokerOverrides({ broker, redirectedTo, forced, why }) {
   if (!redirectedTo) return [];
   const target = t(forced ? "to {broker}, without a lease" : "to {broker}", { broker: redirectedTo });
-  const text = why && !forced ? `${target} (${broker}: ${why})` : target;
+  const text = why && !forced ? `${target} (${broker}: ${proxyText(why)})` : target;
   const actions = access?.team ? [] : [redirectButton(broker), removeRedirectButton(broker)];
   return [{ kind: t("Redirected"), name: broker, text, actions }];
 }

@@ -13,6 +13,7 @@ import { focusedPlace, restoreFocus } from "./focus.js";
 import { SECOND, formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { guardClicks, isAiming } from "./pointer.js";
+import { proxyText } from "./proxy-text.js";
 import { keepSelection } from "./text-selection.js";
 
 const REFRESH_MS = 5 * SECOND;
@@ -28,7 +29,7 @@ const panels = new WeakMap();
 
 /** The proxies that a response lacks, with their errors. @param {Merged} response */
 export const missingProxies = ({ unanswered = [], problems = [], lost = [] }) =>
-  [...unanswered, ...problems.filter((it) => !lost.includes(it))].join(", ");
+  [...unanswered, ...problems.filter((it) => !lost.includes(it)).map((it) => proxyText(it))].join(", ");
 
 /** @param {Merged[]} responses @returns {Merged} */
 export const combineMissing = (...responses) => ({
@@ -43,7 +44,8 @@ function partialNote(response, text = "Without the data of {proxies}.") {
 }
 
 /** @param {Merged} response */
-const lossNotices = ({ lost = [] }) => lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss })));
+const lossNotices = ({ lost = [] }) =>
+  lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) })));
 
 /** @template {Merged} Data */
 export class Panel {

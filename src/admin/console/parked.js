@@ -1,16 +1,16 @@
 // Why a message is parked, and the actions on all parked messages.
 
-/** @import {Messages} from "./types.js" */
+/** @import {Messages, ProxyText} from "./types.js" */
 /** @import {Text} from "./i18n.js" */
 
 import { changeButton, get } from "./api.js";
 import { errorText, openDialog } from "./dialog.js";
 import { dim, html, notice, prose } from "./dom.js";
-import { localizeTimes } from "./format.js";
 import { t } from "./i18n.js";
 import { confirmBulkCancel } from "./message-actions.js";
 import { redriveButton } from "./overrides.js";
 import { combineMissing, missingProxies } from "./panel.js";
+import { asProxyText, english, proxyText } from "./proxy-text.js";
 import { shorten } from "./text.js";
 
 const PAGE_SIZE = 5_000;
@@ -32,13 +32,13 @@ const REASONS = [
   { pattern: /^the message cannot be read from disk$/, text: "It cannot be read from disk" },
 ];
 
-/** Other reasons stay as the proxy gives them. @param {string} why */
+/** @param {ProxyText} why */
 export function waitingReason(why, showsRemark = true) {
-  const own = why.split(SEPARATOR, 1).join();
+  const own = english(why).split(SEPARATOR, 1).join();
   const known = REASONS.find((it) => it.pattern.test(own));
-  const quote = (/** @type {string} */ text) => prose(shorten(localizeTimes(text), MAX_REMARK_LENGTH));
-  if (!known) return quote(why);
-  const remark = showsRemark && why.slice(own.length + SEPARATOR.length);
+  const quote = (/** @type {string} */ text) => prose(shorten(proxyText(asProxyText(text)), MAX_REMARK_LENGTH));
+  if (!known) return quote(english(why));
+  const remark = showsRemark && english(why).slice(own.length + SEPARATOR.length);
   const reason = t(known.text, known.pattern.exec(own)?.groups);
   return html("div", {}, reason, remark && html("div", { class: "observation dim" }, quote(remark)));
 }

@@ -10,13 +10,14 @@ import { ageLabel } from "./age.js";
 import { queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, button, dim, html, input, notice, present, prose, table } from "./dom.js";
-import { localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { MAX_ROWS, ORDER, OUTCOMES, failure, previewColumns, seriesEndNotice } from "./message-actions.js";
 import { missingProxies } from "./panel.js";
 import { Progress } from "./progress.js";
+import { proxyText } from "./proxy-text.js";
 import { selectionSummary } from "./selection-summary.js";
 import { addMissing, runStep, search, selectionOf } from "./selection.js";
+import { undoLine } from "./undo.js";
 
 const SAMPLES = 10;
 
@@ -107,7 +108,7 @@ function limitNotices({ missing, results, isComplete, isFinished, isUncertain, e
   return [
     error !== null && notice("bad", errorText(error)),
     proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies })),
-    ...(missing.lost ?? []).map((loss) => notice("bad", t("Incomplete: {loss}", { loss }))),
+    ...(missing.lost ?? []).map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) }))),
     rest > 0 && notice("warning", t(restText, { messages })),
     !isUncertain && notice("bad", t("The cancel is not complete. Repeat it for the remaining messages.")),
     isUncertain && notice("bad", t("The cancel may not be complete. Repeat it to find out, and to finish it.")),
@@ -137,7 +138,7 @@ function report(tally, { expected, ...confirmed }, repeatButton) {
   const columns = [
     { label: t("Id"), cell: (it) => it.id },
     { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
-    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(localizeTimes(it.why)) },
+    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(proxyText(it.why)) },
   ];
   const [shown, total] = [tally.others.length, tally.results - (tally.counts.get("never") ?? 0)];
   return html(
@@ -149,7 +150,7 @@ function report(tally, { expected, ...confirmed }, repeatButton) {
     repeatButton,
     total > shown && dim(t("Showing {shown} of {total}.", { shown, total })),
     shown > 0 && table(columns, tally.others),
-    undo && html("p", { id: "undo" }, t("Undo with:"), " ", html("code", {}, `rocketmq-timer-proxy undo ${undo}`)),
+    undo && undoLine(undo),
     ...backupList(tally.files),
   );
 }
@@ -178,9 +179,9 @@ function previewContent(found) {
   const { matched, messages, series = 0, seriesNames = [], replacing = 0, lost = [] } = found;
   const proxies = missingProxies(found);
   const limits = [
-    found.warning && notice("warning", found.warning),
+    found.warning && notice("warning", proxyText(found.warning)),
     proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
-    ...lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss }))),
+    ...lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) }))),
   ];
   if (matched === 0) return [...limits, dim(t("No message matches."))];
   return [

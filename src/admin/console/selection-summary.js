@@ -3,7 +3,7 @@
 /** @import {Filter} from "./message-search.js" */
 
 import { definitions, html } from "./dom.js";
-import { formatEditableTime, formatRelative } from "./format.js";
+import { formatRelative, formatZonedTime } from "./format.js";
 import { t } from "./i18n.js";
 import { STATES } from "./message-search.js";
 import { escapeName } from "./text.js";
@@ -13,7 +13,7 @@ import { parseTime } from "./time-input.js";
 function timeText(text) {
   try {
     const { atMs, isRelative } = parseTime(text);
-    return isRelative ? formatRelative(atMs) : formatEditableTime(atMs);
+    return isRelative ? formatRelative(atMs) : formatZonedTime(atMs);
   } catch {
     return text;
   }

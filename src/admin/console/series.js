@@ -17,7 +17,9 @@ import { Panel } from "./panel.js";
 import { href, navigate } from "./route.js";
 import { RunFindings, seriesKey } from "./run-findings.js";
 import { lastRun } from "./series-runs.js";
+import { timeField } from "./time-field.js";
 import { parseTime } from "./time-input.js";
+import { topicField } from "./topic-field.js";
 
 /** The whole name, which wraps only after a separator. @param {Message} message */
 function nameLink({ name = "", topic }) {
@@ -53,11 +55,11 @@ function actions(message) {
   const [until, reason] = [input("until", ""), input("reason", "")];
   const form = [
     dim(t("Its occurrences are skipped, even if it is registered again. The end is optional.")),
-    field(t("Duration or end time"), until),
+    timeField(t("Duration or end time"), until, "future"),
     field(t("Reason"), reason),
   ];
   const pause = () =>
-    apply("PUT", path, { for: until.value ? parseTime(until.value).forApi : null, reason: reason.value });
+    apply("PUT", path, { for: until.value.trim() ? parseTime(until.value).forApi : null, reason: reason.value });
   const skipText = dim(t("Only its next occurrence is skipped."));
   return toolbar(
     dialogButton("Pause", "pause", form, pause),
@@ -96,7 +98,7 @@ export function seriesView({ key = "", contains = key, topic = "", size = "50", 
   /** @type {Panel<Messages>} */
   const panel = new Panel({
     id: "series",
-    heading: [searchForm([field(t("Name or key contains"), name), field(t("Topic"), topicName)], search)],
+    heading: [searchForm([field(t("Name or key contains"), name), topicField(topicName)], search)],
     async load() {
       const page = await loadPage(filter);
       findings.runRound(page.messages, () => panel.redraw(true));

@@ -1,11 +1,16 @@
 // The responses that the console reads. /api/v1/openapi.json describes each field.
 
+/** An English sentence from the proxy. It is not a `string`, so that only `proxyText` can show it. */
+export interface ProxyText {
+  readonly isProxyText: true;
+}
+
 /** The proxies that a response does not cover. */
 export interface Merged {
   unanswered?: string[];
-  problems?: string[];
+  problems?: ProxyText[];
   /** Those of the problems that describe unreadable messages. */
-  lost?: string[];
+  lost?: ProxyText[];
 }
 
 export interface Access {
@@ -22,7 +27,7 @@ export interface Condition {
   params: Record<string, string>;
   severity: "page" | "ticket" | "info";
   title: string;
-  detail?: string;
+  detail?: ProxyText;
   remedy: string;
   count?: number;
   limit?: number;
@@ -66,7 +71,7 @@ export interface ExpiredHandled extends Merged {
   discarded: number;
   remaining: number;
   more: boolean;
-  reasons?: string[];
+  reasons?: ProxyText[];
 }
 
 export interface Status extends Merged {
@@ -109,7 +114,7 @@ export interface Broker {
   parked: number;
   oldestMs: number | null;
   failingSince: string | null;
-  why: string | null;
+  why: ProxyText | null;
   redirectedTo: string | null;
   forced?: boolean;
 }
@@ -191,7 +196,7 @@ export interface Message {
   /** Only in the result of a search for a key. */
   finding?: Finding;
   refusals?: number;
-  why?: string;
+  why?: ProxyText;
   dueMs?: number;
   accepted?: string;
   client?: string;
@@ -226,7 +231,7 @@ export interface WhyUnknown {
     | "beyond-queue"
     | "unreachable"
     | "failed";
-  detail?: string;
+  detail?: ProxyText;
 }
 
 export type Verdict = "yes" | "no" | "unknown";
@@ -266,7 +271,7 @@ export interface FindResult extends Messages {
     otherTopics?: string[];
   };
   consumption?: { more?: boolean };
-  consumptionError?: string;
+  consumptionError?: ProxyText;
   /** Absent from the last step. */
   progress?: { inHistory: boolean; percent: number; cursor: string };
 }
@@ -276,7 +281,7 @@ export type Outcome = "never" | "moved" | "delivered" | "maybe" | "undecided";
 export interface ChangeResult {
   id?: string;
   outcome: Outcome;
-  why?: string;
+  why?: ProxyText;
   seriesEnded?: boolean;
 }
 
@@ -292,7 +297,24 @@ export interface SearchStep extends Merged {
   cursor: string | null;
   confirm?: string;
   undo?: string;
-  warning?: string;
+  warning?: ProxyText;
+}
+
+export interface SavedCancel {
+  id: string;
+  at: string;
+  topic: string | null;
+}
+
+export interface Undone extends Merged {
+  files: number;
+  restored: number;
+  held: number;
+  skipped: number;
+  rejected: number;
+  undecided: number;
+  reasons: Record<string, number>;
+  more: boolean;
 }
 
 export type CancelStep = Changed & { saved?: string; undo?: string; cursor: string | null };
@@ -306,7 +328,7 @@ export interface Page extends Messages {
   isStopped?: boolean;
   /** Only for a filter with a key: all matches, whatever the other fields say. */
   search?: FindResult;
-  warning?: string;
+  warning?: ProxyText;
 }
 
 export interface Bar {
@@ -338,7 +360,7 @@ export interface AuditEntry {
 export type Messages = Merged & { messages: Message[]; next?: string | null; more?: boolean };
 export type Changed = Merged & { messages: ChangeResult[]; complete: boolean };
 export interface OverrideSet extends Merged {
-  warning?: string;
+  warning?: ProxyText;
   redriven?: number;
   /** The pause in force ends later than requested. A series has it in `paused`, and a topic in the other fields. */
   kept?: boolean;
@@ -364,6 +386,7 @@ export interface Responses {
   status: Status;
   timers: Messages;
   topics: Merged & { topics: Topic[] };
+  undo: Merged & { cancels: SavedCancel[] };
 }
 
 /** One page of the console. */
