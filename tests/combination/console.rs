@@ -6,6 +6,8 @@ mod audit_log;
 mod conditions;
 mod consumption;
 mod display;
+mod faults;
+mod fields;
 mod findings;
 mod messages;
 mod overrides;

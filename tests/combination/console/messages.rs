@@ -77,7 +77,7 @@ fn selection_is_cancelled_rescheduled_or_delivered_after_a_preview() {
     let shown = page.run("return new Date(Date.now() + 864e5).toISOString().slice(0, 10)");
     let shown = format!("{} 23:30:00", shown.as_str().unwrap());
     page.type_into("[name=due]", &shown);
-    page.wait_for_text("#new-due", &shown);
+    page.wait_for_text("dialog output", &shown);
     console.submit();
     console.expect_result("Rescheduled · 3 messages");
     page.wait_for_text(ROWS, &shown);
@@ -142,10 +142,10 @@ fn a_reschedule_in_the_repeated_hour_keeps_its_offset() {
     console.open("messages");
     page.click("#selection input");
     console.press("#selection", "reschedule");
-    page.wait_for_text("#new-due", &format!("{day} 01:30:00"));
+    page.wait_for_text("dialog output", &format!("{day} 01:30:00"));
     let shown = page.run("return document.querySelector('[name=due]').value");
     page.type_into("[name=due]", &format!("{day} 01:45"));
-    page.wait_for_text("#new-due", &format!("01:45:00 -04:00 or {day} 01:45:00 -05:00"));
+    page.wait_for_text("dialog output", &format!("01:45:00 -04:00 or {day} 01:45:00 -05:00"));
     page.type_into("[name=due]", &shown.as_str().unwrap().replace("01:30", "01:45"));
     console.submit();
     console.expect_result("Rescheduled");

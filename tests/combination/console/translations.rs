@@ -1,15 +1,33 @@
-//! Compares the Chinese texts of the conditions with their definitions.
+//! Compares the Chinese texts of the conditions and of the proxy's sentences with their sources.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-fn read(path: &str) -> String {
+/// The sources of reasons, outcomes and warnings. Each of their sentences needs a translation.
+const ORDINARY_SOURCES: [&str; 9] = [
+    "src/admin/handlers/group_export.rs",
+    "src/admin/handlers/overrides.rs",
+    "src/admin/handlers/pauses.rs",
+    "src/admin/handlers/series.rs",
+    "src/timers/change.rs",
+    "src/timers/describe.rs",
+    "src/timers/timer.rs",
+    "src/timers/undecided.rs",
+    "src/transfer/restore/rules.rs",
+];
+const MIN_SENTENCE_WORDS: usize = 5;
+
+fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+}
+
+fn join_continued_lines(text: &str) -> String {
+    text.split("\\\n").map(str::trim_start).collect()
 }
 
 /// What a translation must keep: `{placeholders}`, `--flags` and commands.
 fn fixed_parts(text: &str) -> Vec<String> {
-    let text = Vec::from_iter(text.split("\\\n").map(str::trim_start)).concat();
+    let text = join_continued_lines(text);
     let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"-{}".contains(it));
     let names = words.filter(|word| word.starts_with('{') || word.starts_with("--"));
     let commands = text.split('`').skip(1).step_by(2);
@@ -43,4 +61,49 @@ fn every_condition_is_translated_with_the_same_placeholders() {
         assert_eq!(texts.map(fixed_parts), english[code].map(fixed_parts), "{code}");
         assert!(texts.iter().all(|text| !text.is_ascii()), "{code}");
     }
+}
+
+/// The parts of a sentence between its placeholders and punctuation.
+fn phrases(sentence: &str) -> impl Iterator<Item = &str> {
+    let fixed = sentence.split('{').map(|it| it.split_once('}').map_or(it, |(_, after)| after));
+    fixed.flat_map(|it| it.split([';', ':', '.'])).map(str::trim)
+}
+
+fn literals(source: &str) -> impl Iterator<Item = &str> {
+    source.split('"').skip(1).step_by(2)
+}
+
+/// All Rust files below a directory, joined.
+fn read_sources(path: &Path) -> String {
+    if path.is_dir() {
+        return path.read_dir().unwrap().map(|it| read_sources(&it.unwrap().path())).collect();
+    }
+    if path.extension().is_some_and(|it| it == "rs") { read(path) } else { String::new() }
+}
+
+#[test]
+fn every_ordinary_sentence_of_the_proxy_is_translated() {
+    let translations = read("src/admin/console/zh-proxy.js");
+    for path in ORDINARY_SOURCES {
+        let source = read(path);
+        let code = source.lines().take_while(|it| *it != "#[cfg(test)]");
+        let code = Vec::from_iter(code.filter(|it| !it.trim_start().starts_with("//")));
+        let code = join_continued_lines(&code.join("\n"));
+        let sentences = literals(&code).filter(|it| it.split(' ').count() >= MIN_SENTENCE_WORDS);
+        let all = Vec::from_iter(sentences.flat_map(phrases));
+        assert!(!all.is_empty(), "{path} has no sentences");
+        let missing = Vec::from_iter(all.iter().filter(|it| !translations.contains(**it)));
+        assert!(missing.is_empty(), "add these of {path} to zh-proxy.js: {missing:#?}");
+    }
+}
+
+#[test]
+fn every_translated_sentence_is_still_in_the_proxy() {
+    let translations = read("src/admin/console/zh-proxy.js");
+    let (translations, _) = translations.split_once("export const zhComposed").unwrap();
+    let sources = read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let sources = join_continued_lines(&sources);
+    let english = literals(translations).filter(|it| it.is_ascii());
+    let reworded = Vec::from_iter(english.flat_map(phrases).filter(|it| !sources.contains(*it)));
+    assert!(reworded.is_empty(), "update these in zh-proxy.js: {reworded:#?}");
 }

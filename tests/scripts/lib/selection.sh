@@ -167,6 +167,10 @@ readonly EXTENDED_COMBINATION=(
     console::display::every_column
     console::display::keys_are
     console::display::language
+    console::faults::a_broker_that_is_down
+    console::faults::a_form_and_the_token
+    console::faults::a_parked_message
+    console::faults::a_peer_that_is_down
     console::messages::a_reschedule_in_the_repeated_hour
     console::messages::peer_that_is_down
     console::overrides::overrides_name
