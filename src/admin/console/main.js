@@ -55,9 +55,9 @@ function renderHeader(current) {
   const link = (/** @type {Page} */ page) =>
     html("a", { href: href(page.name), "aria-current": page === current ? "page" : undefined }, t(page.label));
   document.documentElement.lang = language();
-  document.title = `${t(current.label)} · Timer proxy`;
+  document.title = `${t(current.label)} · ${t("Timer proxy")}`;
   header?.replaceChildren(
-    html("h1", {}, "Timer proxy"),
+    html("h1", {}, t("Timer proxy")),
     html("nav", {}, ...pages().map(link)),
     toolbar(
       access?.readOnly && badge("warning", t("Read-only")),

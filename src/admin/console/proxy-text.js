@@ -9,6 +9,9 @@ import { zhComposed, zhProxy } from "./zh-proxy.js";
 
 /** @type {Record<string, string>} */
 const PUNCTUATION = { "; ": "；", ": ": "：", ". ": "。", ".": "。" };
+/** Also the space before a remark in parentheses. */
+const CLAUSE_END = /[;:.] |\.?$| (?=\((?:\w+ ){3})/;
+const PROSE = /[a-z] [a-z]/i;
 /** Such as the broker or proxy that the rest is about. */
 const LEADING_NAME = /^(\S+): (.+)$/s;
 
@@ -18,7 +21,7 @@ function clausePattern(template) {
     if (index % 2 === 0) return part.replaceAll(/[^\w ]/g, "\\$&");
     return part === "rest" ? "(?<rest>.+)" : `(?<${part}>(?:(?![;:] ).)+?)`;
   });
-  return new RegExp(`^${parts.join("")}(?<punctuation>[;:.] |\\.?$)`, "s");
+  return new RegExp(`^${parts.join("")}(?<punctuation>${CLAUSE_END.source})`, "s");
 }
 
 /** The longest first, because one may begin with another. */
@@ -38,7 +41,7 @@ function translate(text, lead = "In the proxy's words: {text}") {
   const [, name, rest = ""] = LEADING_NAME.exec(text) ?? [];
   const translatedRest = name && translate(rest, lead);
   if (translatedRest && translatedRest !== t(lead, { text: rest })) return `${formatProxy(name)}：${translatedRest}`;
-  return text.includes(" ") ? t(lead, { text }) : text;
+  return PROSE.test(text) ? t(lead, { text }) : text;
 }
 
 /** For code that takes a text apart, not for display. @param {ProxyText} text */

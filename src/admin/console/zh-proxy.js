@@ -50,7 +50,6 @@ export const zhProxy = {
   "most recently": "最近一次",
   "{size} are free": "剩余 {size}",
   "it is valid until {at}": "有效期至 {at}",
-  "it uses {share}": "已使用 {share}",
   "paused by {who} until {at}": "{who} 已将其暂停至 {at}",
   "paused by {who} until {at}: {rest}": "{who} 已将其暂停至 {at}：{rest}",
   "latest status of this topic and broker": "该主题和 Broker 的最新状态",
@@ -69,6 +68,29 @@ export const zhProxy = {
   "reset by peer": "连接被对方重置",
   "timed out after {duration}": "{duration} 后超时",
   "the lookup's {seconds} s have passed": "查询已超过 {seconds} 秒",
+  "most rejections are for the topics {topics}, from {clients}": "被拒绝的发送主要属于主题 {topics}，来自 {clients}",
+  "the proxy's clock is {seconds} s ahead": "定时代理的时钟快了 {seconds} 秒",
+
+  // Journals.
+  "journal {journal} on {broker} is not writable": "{broker} 上的复制日志 {journal} 不可写",
+  "{owner} owns it": "它归 {owner} 所有",
+  "the broker has not responded": "Broker 没有响应",
+  "this proxy is waiting for its lease": "本定时代理正在等待租约",
+  "(if the broker is lost for good, use `redirect --force`)": "（如果该 Broker 已永久丢失，请使用 `redirect --force`）",
+  "Delayed sends are refused, and earlier messages are only on this disk":
+    "延时消息的发送会被拒绝，之前的消息只存在于本机磁盘上",
+  "This proxy cannot take over": "本定时代理无法接管",
+  "Its messages are kept but are not delivered, and their cancels stay undecided":
+    "它的消息会保留但不会投递，对它们的取消结果未定",
+  "Its messages are delivered without a lease, so a standby may duplicate them":
+    "它的消息在没有租约的情况下投递，备用定时代理可能重复投递",
+  "They are only on this disk until they are evacuated to a peer": "在转移到对等定时代理之前，它们只存在于本机磁盘上",
+  "It is retired": "它已停用",
+  "this standby is behind, so a takeover would be late": "此备用定时代理进度落后，接管会延迟",
+  "the broker responds with code {code}": "Broker 返回错误码 {code}",
+  "its slave is down or slow, or its disk is": "它的从节点或磁盘故障或过慢",
+  "Requests are confirmed, but would not survive the loss of both the master and this proxy":
+    "请求仍会被确认，但主节点和本定时代理同时丢失时无法保留",
 
   // Warnings about the target of a request.
   "no topic {topic} is known": "没有已知的主题 {topic}",
@@ -183,6 +205,7 @@ export const zhComposed = {
   "paused by a local operator until {at}": "本机操作员已将其暂停至 {at}",
   "paused by a local operator until {at}: {rest}": "本机操作员已将其暂停至 {at}：{rest}",
   "no topic {topic} is known, so this has no effect yet": "没有已知的主题 {topic}，因此暂时不起作用",
+  "it uses {percent}% of {limit}": "已使用配额 {limit} 的 {percent}%",
   "a team token cannot raise a quota, which is {quota} for this topic": "团队令牌不能提高配额，该主题的配额是 {quota}",
   "Connection refused (os error {code})": "连接被拒绝",
   "Connection timed out (os error {code})": "连接超时",

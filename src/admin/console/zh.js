@@ -1,6 +1,7 @@
 // The Simplified Chinese texts, by their English ones.
 
 export const zh = {
+  "Timer proxy": "定时代理",
   "1 message": "1 条消息",
   "{count} messages": "{count} 条消息",
   "{n} ms": "{n} 毫秒",

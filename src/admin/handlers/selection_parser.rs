@@ -7,6 +7,7 @@ use super::selection_cursor::Subject;
 use crate::api::problem::Problem;
 use crate::api::selection::{SelectionQuery, SeriesFilter};
 use crate::clock::EpochMs;
+use crate::config::times::to_ascii;
 use crate::config::topic_scope::TopicScope;
 use crate::config::units::parse_duration;
 use crate::store::Filter;
@@ -60,6 +61,7 @@ pub(super) fn for_change(query: SelectionQuery) -> Result<SelectionQuery, Proble
 
 /// Parses `by`, a duration with an optional sign, as milliseconds.
 pub(super) fn parse_offset(text: &str) -> Result<i64, Problem> {
+    let text = &*to_ascii(text);
     // An unescaped plus sign in a URL arrives as a space.
     let length = parse_duration(text.strip_prefix(['+', '-', ' ']).unwrap_or(text));
     let length_ms = length.ok().and_then(|it| i64::try_from(it.as_millis()).ok());
