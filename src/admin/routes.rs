@@ -70,6 +70,7 @@ pub(super) fn table() -> Vec<Route> {
         ("transfers", handoff_routes()),
         ("transfers", expired_routes()),
         ("status", status_routes()),
+        ("overrides", pause_routes()),
         ("overrides", override_routes()),
         ("journals", journal_routes()),
     ];
@@ -435,7 +436,7 @@ fn status_routes() -> Vec<Route> {
     ]
 }
 
-fn override_routes() -> Vec<Route> {
+fn pause_routes() -> Vec<Route> {
     vec![
         Route::new(Put, path::PAUSES, pauses::pause)
             .named("pauseTopic", "pause a topic")
@@ -463,6 +464,11 @@ fn override_routes() -> Vec<Route> {
             .extent(Extent::Overview)
             .query::<SeriesQuery>()
             .returns_merged::<SeriesPauseSet>(),
+    ]
+}
+
+fn override_routes() -> Vec<Route> {
+    vec![
         Route::new(Put, path::RATES, overrides::set_limit)
             .named("setRateLimit", "set a topic's rate limit")
             .for_teams_by_topic()

@@ -472,8 +472,7 @@ impl Importer {
             ImportSource::Handoff { .. } => self.files.record_handoff().await?,
         }
         let (mut submitted, mut names) = (Vec::new(), PendingNames::default());
-        let is_from_peer = source.is_peer(&self.peers);
-        let mut room = HashMap::new();
+        let (is_from_peer, mut room) = (source.is_peer(&self.peers), HashMap::new());
         for ((position, message), known) in lines.into_iter().zip(known) {
             let Known { outcome, reason, matches, name } = known;
             let ImportedMessage { kind, hold, given_key_hash, .. } = message;
@@ -489,12 +488,7 @@ impl Importer {
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
-            } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
-                results[position].outcome = ImportOutcome::Refused(cause);
-            } else if destinations.scope.is_limited()
-                && !self.take_room(&mut room, &hold.lane.topic)
-            {
-                let cause = format!("topic {} has reached its quota", text(&hold.lane.topic));
+            } else if let Some(cause) = self.rejection(&hold, destinations, &mut room) {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 if may_create_topic(&hold, is_from_peer) {
@@ -556,16 +550,29 @@ impl Importer {
         positions.into_iter().zip(withdrawals).collect()
     }
 
-    /// Whether the topic's quota allows one more message. `room` has what this page has left of it.
-    fn take_room(&self, room: &mut HashMap<Bytes, u64>, topic: &Bytes) -> bool {
+    /// Why a new message cannot be held. Otherwise it takes its share of `room`, which has what this
+    /// page has left of each quota.
+    fn rejection(
+        &self,
+        hold: &Hold,
+        destinations: &Destinations,
+        room: &mut HashMap<Bytes, u64>,
+    ) -> Option<String> {
+        let cause = destinations.rejection(&hold.lane.broker);
+        if cause.is_some() || !destinations.scope.is_limited() {
+            return cause;
+        }
+        let topic = &hold.lane.topic;
         let left = room.entry(topic.clone()).or_insert_with(|| {
             let taken_over = self.journal.as_ref().map_or(0, |it| it.journals_taken_over());
             let quota = self.overrides.quota(topic, &self.max_pending).unwrap_or(u64::MAX);
             with_takeovers(quota, taken_over).saturating_sub(self.timers.store.pending_of(topic))
         });
-        let has_room = *left > 0;
-        *left = left.saturating_sub(1);
-        has_room
+        if *left == 0 {
+            return Some(format!("topic {} has reached its quota", text(topic)));
+        }
+        *left -= 1;
+        None
     }
 
     /// A copy from an export file takes the due time of the original that it replaces.

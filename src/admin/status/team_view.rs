@@ -121,6 +121,7 @@ fn affects_all_topics(code: ConditionCode) -> bool {
             | Code::JournalUnavailable
             | Code::JournalLoadPaused
             | Code::JournalLoss
+            | Code::JournalOrphaned
             | Code::JournalNotRecovered
     )
 }
