@@ -34,8 +34,8 @@ fn stats_reflect_metrics() {
     ] {
         family.get_or_create(&Why { why }).inc();
     }
-    metrics.record_lateness(std::time::Duration::from_millis(2));
-    metrics.record_lateness(std::time::Duration::from_secs(130));
+    metrics.record_lateness(Duration::from_millis(2));
+    metrics.record_lateness(Duration::from_secs(130));
 
     let stats = json!(Stats::read(&metrics, Some(&settings)).unwrap());
     for (field, value) in [

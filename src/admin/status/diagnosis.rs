@@ -308,8 +308,8 @@ mod tests {
             "1 message is pending, and uncounted ones may be late; messages at b are not counted: \
              no valid response"
         );
-        let conditions = vec![ConditionCode::DiskLow.condition()];
-        let summary = Status { conditions, ..healthy.clone() }.summary(&[]);
+        let low_disk = vec![ConditionCode::DiskLow.condition()];
+        let summary = Status { conditions: low_disk, ..healthy.clone() }.summary(&[]);
         assert!(summary.starts_with("the free disk space is close to --min-free; 1 "), "{summary}");
         let starting = vec![ConditionCode::Starting.condition()];
         let starting = Status { conditions: starting, ..healthy }.summary(&[]);

@@ -54,7 +54,11 @@ impl Invocation {
         }
         let mut words = vec![quote(&self.program), name.to_owned()];
         words.extend(flags.iter().map(|(flag, value)| flag_with_value(flag, value)));
-        words.extend(arguments.map(str::to_owned));
+        if let Some(arguments) = arguments {
+            // No flag may follow the separator.
+            let at = if command.contains(" -- ") { words.len() } else { 2 };
+            words.insert(at, arguments.to_owned());
+        }
         words.join(" ")
     }
 
@@ -82,8 +86,9 @@ mod tests {
         let invocation = Invocation::of(words.into_iter().map(str::to_owned)).about_peer("b:2");
         assert_eq!(
             invocation.complete_all("Run `resume T`, or `check`."),
-            "Run `./proxy resume --admin a:1 --token-file 'my token' T`, or `./proxy check`."
+            "Run `./proxy resume T --admin a:1 --token-file 'my token'`, or `./proxy check`."
         );
+        assert!(invocation.complete("redirect -- -x off").ends_with("'my token' -- -x off"));
         assert_eq!(
             invocation.complete("handoff"),
             "./proxy handoff --token-file 'my token' --admin b:2"
