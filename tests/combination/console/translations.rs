@@ -73,22 +73,26 @@ fn literals(source: &str) -> impl Iterator<Item = &str> {
     source.split('"').skip(1).step_by(2)
 }
 
-/// All Rust files below a directory, joined.
-fn read_sources(path: &Path) -> String {
+/// The lines with strings in a Rust file, or in all below a directory, without comments and tests.
+fn lines_with_strings(path: &Path) -> String {
     if path.is_dir() {
-        return path.read_dir().unwrap().map(|it| read_sources(&it.unwrap().path())).collect();
+        let entries = path.read_dir().unwrap().map(|it| it.unwrap().path());
+        let entries = entries.filter(|it| it.file_stem().is_some_and(|name| name != "tests"));
+        return entries.map(|it| lines_with_strings(&it)).collect();
     }
-    if path.extension().is_some_and(|it| it == "rs") { read(path) } else { String::new() }
+    if path.extension().is_none_or(|it| it != "rs") {
+        return String::new();
+    }
+    let source = join_continued_lines(&read(path));
+    let code = source.lines().take_while(|it| *it != "mod tests {");
+    code.filter(|it| it.contains('"') && !it.trim_start().starts_with("//")).collect()
 }
 
 #[test]
 fn every_ordinary_sentence_of_the_proxy_is_translated() {
     let translations = read("src/admin/console/zh-proxy.js");
     for path in ORDINARY_SOURCES {
-        let source = read(path);
-        let code = source.lines().take_while(|it| *it != "#[cfg(test)]");
-        let code = Vec::from_iter(code.filter(|it| !it.trim_start().starts_with("//")));
-        let code = join_continued_lines(&code.join("\n"));
+        let code = lines_with_strings(Path::new(path));
         let sentences = literals(&code).filter(|it| it.split(' ').count() >= MIN_SENTENCE_WORDS);
         let all = Vec::from_iter(sentences.flat_map(phrases));
         assert!(!all.is_empty(), "{path} has no sentences");
@@ -101,8 +105,7 @@ fn every_ordinary_sentence_of_the_proxy_is_translated() {
 fn every_translated_sentence_is_still_in_the_proxy() {
     let translations = read("src/admin/console/zh-proxy.js");
     let (translations, _) = translations.split_once("export const zhComposed").unwrap();
-    let sources = read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
-    let sources = join_continued_lines(&sources);
+    let sources = lines_with_strings(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
     let english = literals(translations).filter(|it| it.is_ascii());
     let reworded = Vec::from_iter(english.flat_map(phrases).filter(|it| !sources.contains(*it)));
     assert!(reworded.is_empty(), "update these in zh-proxy.js: {reworded:#?}");
