@@ -31,7 +31,7 @@ use crate::names::{ImportWithdrawal, ImportedName, NameService, NamedImport};
 use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::remoting::message_id;
-use crate::store::{CancelRecord, Filter, Hold, HoldError, LookupError, Origin, Outcome};
+use crate::store::{CancelRecord, Filter, Hold, HoldError, LookupError, Origin, Outcome, TimerId};
 use crate::task::spawn_boxed;
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
@@ -510,18 +510,7 @@ impl Importer {
                 names.new.extend(name.map(|it| (position, it)));
             }
         }
-        let mut written = Vec::with_capacity(submitted.len());
-        for (position, original_id, outcome) in submitted {
-            match outcome.await {
-                Some(
-                    Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unjournaled(id),
-                ) => written.push((position, original_id.unwrap_or(id))),
-                Some(Outcome::Refused(cause)) => {
-                    results[position].outcome = ImportOutcome::Refused(cause.to_string())
-                }
-                None => {}
-            }
-        }
+        let written = await_writes(submitted, results).await;
         if !written.is_empty() {
             // The preview at their former owner may have begun after they left.
             self.timers.store.previews().end_all();
@@ -599,6 +588,26 @@ impl Importer {
         timeout(STORE_TIMEOUT, self.timers.store.sync()).await.map_err(|_| LookupError::Busy)??;
         Ok(())
     }
+}
+
+/// Returns the position and id of each message that the store has written, and records rejections.
+async fn await_writes(
+    submitted: Vec<(usize, Option<TimerId>, impl Future<Output = Option<Outcome>>)>,
+    results: &mut [ImportResult],
+) -> Vec<(usize, TimerId)> {
+    let mut written = Vec::with_capacity(submitted.len());
+    for (position, original_id, outcome) in submitted {
+        match outcome.await {
+            Some(
+                Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unjournaled(id),
+            ) => written.push((position, original_id.unwrap_or(id))),
+            Some(Outcome::Refused(cause)) => {
+                results[position].outcome = ImportOutcome::Refused(cause.to_string())
+            }
+            None => {}
+        }
+    }
+    written
 }
 
 /// A missing response matters only if this proxy does not know every message.
