@@ -110,6 +110,8 @@ impl Judge {
         let doubt = match cancelled_ms {
             Some(at_ms) if hold.name().is_some() && self.is_too_old(at_ms) => Some(TOO_LATE),
             Some(_) if !endings.has_gap => None,
+            // It was replaced between the backup and the cancel.
+            None if endings.is_replaced => return skip(FINAL),
             _ => Some(NO_EVIDENCE),
         };
         let restore = Restore {
@@ -244,6 +246,7 @@ mod tests {
             (cancelled(&[(0, 5), (7, 9)]), "stamp 108", "stamp 108", "import", "import"),
             (Endings { is_final: true, ..own() }, FINAL, FINAL, "import", "import"),
             (Endings { is_final: true, ..successor() }, FINAL, FINAL, "import", "import"),
+            (Endings { is_replaced: true, ..cancelled(&[]) }, FINAL, FINAL, "import", "import"),
             (with_floor(successor(), 103), FINAL, FINAL, "import", "import"),
             (with_floor(successor(), STAMP), SENT_AGAIN, SENT_AGAIN, "import", "import"),
             (with_floor(cancelled(&[]), STAMP), NO_EVIDENCE, "stamp 101", "import", "import"),
