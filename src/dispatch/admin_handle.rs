@@ -54,6 +54,8 @@ pub(crate) struct Backlog {
     pub(crate) failover_to: Option<String>,
     /// The topic is delivered as fast as its rate limit allows.
     pub(crate) is_throttled: bool,
+    /// When a pause has last held back the topic's due messages.
+    pub(crate) last_paused_ms: Option<EpochMs>,
 }
 
 /// An ongoing failure that blocks deliveries to a broker.

@@ -38,6 +38,8 @@ pub(super) struct DeliveryGates {
     startup: StartupGate,
     pub(super) permits: Option<PermitSource>,
     buckets: HashMap<Bytes, TokenBucket>,
+    /// When a pause has last held back each topic's due messages.
+    pub(super) last_paused_ms: HashMap<Bytes, EpochMs>,
 }
 
 /// The rate limiter of one topic. Each message costs one token.
@@ -54,7 +56,13 @@ impl DeliveryGates {
         startup: StartupGate,
         permits: Option<PermitSource>,
     ) -> Self {
-        Self { overrides, startup, permits, buckets: HashMap::new() }
+        Self {
+            overrides,
+            startup,
+            permits,
+            buckets: HashMap::new(),
+            last_paused_ms: HashMap::new(),
+        }
     }
 
     pub(super) fn set_overrides(&mut self, overrides: Overrides) {
@@ -91,6 +99,7 @@ impl DeliveryGates {
         let Ok(name) = std::str::from_utf8(topic) else { return Gate::Open };
         let remaining_ms = paused.get(name).map_or(0, |pause| pause.until_ms.saturating_sub(wall));
         if let Ok(remaining_ms @ 1..) = u64::try_from(remaining_ms) {
+            self.last_paused_ms.insert(topic.clone(), wall);
             return Gate::Closed(Duration::from_millis(remaining_ms).min(PAUSE_CHECK_INTERVAL));
         }
         // Only a hand-edited file can have a rate of 0.
@@ -162,6 +171,7 @@ mod tests {
         assert_eq!(gates.check(&topic, S, 0), Gate::Closed(PAUSE_CHECK_INTERVAL));
         assert_eq!(gates.check(&topic, S, 10_499), Gate::Closed(Duration::from_millis(1)));
         assert_eq!(gates.check(&topic, S, 10_500), Gate::Open);
+        assert_eq!(gates.last_paused_ms.get(&topic), Some(&10_499));
         assert_eq!(gates.check(&Bytes::from_static(b"other"), S, 0), Gate::Open);
         assert_eq!(gates.overrides.clone().pruned(10_500).paused.len(), 0);
         assert_eq!(gates.overrides.clone().pruned(10_499), gates.overrides);

@@ -47,6 +47,7 @@ export const zhProxy = {
 
   // Why a message waits, and what a condition has observed.
   "the oldest was due at {at}": "最早的一条于 {at} 到期",
+  "the topic was paused until {at}": "该主题此前一直暂停到 {at}",
   "most recently": "最近一次",
   "{size} are free": "剩余 {size}",
   "it is valid until {at}": "有效期至 {at}",

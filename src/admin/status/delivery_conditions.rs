@@ -112,8 +112,17 @@ fn late_condition(
     now_ms: EpochMs,
 ) -> Option<Condition> {
     let oldest_ms = backlog.oldest_ms?;
-    let severity = severity_of(ConditionCode::MessagesLate, oldest_ms, now_ms)?;
+    let mut severity = severity_of(ConditionCode::MessagesLate, oldest_ms, now_ms)?;
     let mut detail = format!("the oldest was due at {}", stamp(oldest_ms));
+    if let Some(paused_ms) = backlog.last_paused_ms.filter(|it| *it >= oldest_ms) {
+        let at = stamp(paused_ms);
+        detail = format!("{detail}; the topic was paused until {at}");
+        // An operator has chosen the wait until then.
+        if !has_fault(overview, broker, backlog) {
+            let since_pause = severity_of(ConditionCode::MessagesLate, paused_ms, now_ms);
+            severity = since_pause.unwrap_or(Severity::Info);
+        }
+    }
     if let Some(cause) = overview.without_lease.get(broker) {
         detail = format!("{detail}; {cause}");
     }
@@ -174,6 +183,22 @@ mod tests {
             "1,200 messages are late, the oldest by 2m10s, because of a rate limit, for at least \
              another 4m; no accepted message was lost"
         );
+    }
+
+    #[test]
+    fn a_drain_names_its_pause_and_is_urgent_only_a_minute_after_it() {
+        for (age_ms, unwritable, severity, is_named) in [
+            (0, false, Severity::Info, true),
+            (0, true, Severity::Page, true),
+            (ALERT_AFTER_MS, false, Severity::Page, true),
+            (200_000, false, Severity::Page, false),
+        ] {
+            let last_paused_ms = Some(NOW - age_ms);
+            let backlog = Backlog { last_paused_ms, unwritable, ..Backlog::default() };
+            let late = status_at_limit(backlog).conditions.pop().unwrap();
+            assert_eq!((late.code, late.severity), (ConditionCode::MessagesLate, severity));
+            assert_eq!(late.detail.contains("was paused until"), is_named, "{late:?}");
+        }
     }
 
     #[test]

@@ -117,6 +117,7 @@ impl<S: Source> Dispatcher<S> {
             backlog.overdue += (state.lane.len() - parked) as u64;
             backlog.parked += parked as u64;
             backlog.is_throttled = self.gates.is_throttled(&state.key.topic, now);
+            backlog.last_paused_ms = self.gates.last_paused_ms.get(&state.key.topic).copied();
             backlog.oldest_ms = backlog.oldest_ms.into_iter().chain(state.lane.oldest_ms()).min();
             backlog.refused += (state.lane.refused_now() + parked) as u64;
             if let Some(streak) = &state.rejections {
