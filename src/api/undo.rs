@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Merge;
 use super::status::merge_by;
@@ -13,6 +14,16 @@ pub(crate) const MAX_LISTED_CANCELS: usize = 100;
 /// The limit for one [`EndingsRequest`].
 pub(crate) const MAX_ENDINGS: usize = 2_000;
 const MAX_REASONS: usize = 20;
+
+/// The id of a cancel's backup files, unless it saves none. Every proxy gets the same token, in every
+/// step and in a repeated confirm.
+pub(crate) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<u64> {
+    (no_backup != Some(true)).then(|| xxh3_64(token.as_bytes()))
+}
+
+pub(crate) fn format_backup_id(id: u64) -> String {
+    format!("{id:016x}")
+}
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use futures_util::future::BoxFuture;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::extract::ApiCall;
 use super::{AdminServices, Reply};
@@ -10,6 +9,7 @@ use crate::api::Merged;
 use crate::api::changes::{Changed, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::problem::Problem;
+use crate::api::undo::format_backup_id;
 use crate::coordinator::{self, ChangeResponse, Coordinator, CopyChange, Kind};
 use crate::peers::{Extent, FanOut, Responses};
 use crate::timers::{Action, Confirm, Operation, PreviewPin, Selection, TimerError};
@@ -65,16 +65,6 @@ impl Previewed {
             actor: &call.actor,
         }
     }
-}
-
-/// The id of a cancel's backup files, unless it saves none. Every proxy gets the same token, in every
-/// step and in a repeated confirm.
-pub(super) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<u64> {
-    (no_backup != Some(true)).then(|| xxh3_64(token.as_bytes()))
-}
-
-pub(super) fn format_backup_id(id: u64) -> String {
-    format!("{id:016x}")
 }
 
 /// Cancels the messages of one step. `previewed` is `None` if the token has no part for this proxy.

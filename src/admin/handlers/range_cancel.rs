@@ -15,6 +15,7 @@ use super::{AdminServices, Api, Reply};
 use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::problem::{Preview, Problem};
 use crate::api::selection::SelectionQuery;
+use crate::api::undo::backup_id;
 use crate::clock::EpochMs;
 use crate::coordinator::Coordinator;
 use crate::peers::Responses;
@@ -67,7 +68,7 @@ async fn cancel_range(api: &AdminServices, call: &ApiCall, id: RequestId) -> Rep
     if range.query.confirm.is_some() || call.is_forwarded() {
         let previewed = range.own.as_ref().map(|it| &it.previewed);
         let token = range.query.confirm.as_deref();
-        let backup_id = token.and_then(|token| confirm_step::backup_id(token, no_backup));
+        let backup_id = token.and_then(|token| backup_id(token, no_backup));
         return confirm_step::cancel(api, call, &range, previewed, backup_id).await;
     }
     let mut peers = call.peers.clone();

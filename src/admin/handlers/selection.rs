@@ -6,7 +6,6 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 
-use super::confirm_step::{backup_id, format_backup_id};
 use super::extract::{ApiCall, bounded, parse_after};
 use super::overrides::unknown_topic;
 use super::selection_cursor::{Cursor, Subject, Token, combine, own_progress, sum};
@@ -15,6 +14,7 @@ use super::{AdminServices, Api};
 use crate::api::Merged;
 use crate::api::problem::Problem;
 use crate::api::selection::{SearchQuery, SelectionFound, WithSelection};
+use crate::api::undo::{backup_id, format_backup_id};
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::coordinator::Coordinator;

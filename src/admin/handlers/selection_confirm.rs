@@ -20,6 +20,7 @@ use crate::api::problem::Problem;
 use crate::api::selection::{
     CancelSelectionQuery, RescheduleSelectionQuery, SelectionChanged, WithSelection,
 };
+use crate::api::undo::backup_id;
 use crate::coordinator::ChangeResponse;
 use crate::peers::{Extent, Responses};
 use crate::timers::{Action, Confirm, MAX_MESSAGES, Shift, TimerError};
@@ -96,7 +97,7 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<SelectionCha
     let subject = Subject { no_backup, ..Subject::of(for_change(selection)?) };
     let request = SelectionRequest::parse(&api, &subject, &query.confirm, query.cursor.as_deref())?;
     let previewed = request.previewed(&call)?;
-    let backup_id = confirm_step::backup_id(&query.confirm, query.no_backup);
+    let backup_id = backup_id(&query.confirm, query.no_backup);
     confirm_step::cancel(&api, &call, &request, previewed.as_ref(), backup_id).await
 }
 

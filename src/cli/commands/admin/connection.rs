@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 
 use crate::admin::generated_token::{id_of, readable_tokens};
 use crate::admin::tokens::read_client_token;
@@ -99,6 +99,9 @@ impl AdminOptions {
         };
         response.await.map_err(|err| match err.downcast_ref().and_then(ClientError::wrong_server) {
             Some(WrongServer::Outdated { .. }) => err.context(format!("cannot use {}", self.admin)),
+            _ if request.method != Method::GET && is_response_lost(&err) => {
+                err.context(format!("{}; the request may have taken effect", self.no_response()))
+            }
             _ => err.context(self.no_response()),
         })
     }
@@ -111,6 +114,11 @@ impl AdminOptions {
             self.admin
         )
     }
+}
+
+/// Whether the proxy may have got the request for which [`AdminOptions::send`] has failed.
+pub(super) fn is_response_lost(err: &anyhow::Error) -> bool {
+    matches!(err.downcast_ref::<ClientError>(), Some(ClientError::NoResponse(_)))
 }
 
 /// Like [`connect_address`], for `HOST:PORT`.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::connection::AdminOptions;
+use super::connection::{AdminOptions, is_response_lost};
 use super::render::Render;
 use super::{Exit, as_flags, print, report, series_findings};
 use crate::api::changes::{Changed, Outcome, Results};
@@ -21,6 +21,7 @@ use crate::api::selection::{
     SelectionFound, SelectionQuery, WithSelection,
 };
 use crate::api::series::first_names;
+use crate::api::undo::{backup_id, format_backup_id};
 use crate::api::{Merged, path};
 use crate::cli::text::Text;
 use crate::clock::since_boot;
@@ -107,8 +108,10 @@ impl SelectionCommand {
             Self::List(selection, query) => list(Steps::new(proxy, selection), query).await,
             Self::Preview(selection, query) => preview(Steps::new(proxy, selection), query).await,
             Self::Cancel(selection, query) => {
+                let backup = backup_id(&query.confirm, query.no_backup);
                 let query = |cursor| CancelSelectionQuery { cursor, ..query.clone() };
-                confirm(Steps::new(proxy, selection), &CANCEL, query, None).await
+                let result = confirm(Steps::new(proxy, selection), &CANCEL, query, None).await;
+                result.map_err(|err| explain_lost_response(err, &CANCEL, backup))
             }
             Self::Reschedule(selection, query) => {
                 let rest = SearchQuery {
@@ -119,7 +122,9 @@ impl SelectionCommand {
                     ..SearchQuery::default()
                 };
                 let query = |cursor| RescheduleSelectionQuery { cursor, ..query.clone() };
-                confirm(Steps::new(proxy, selection), &RESCHEDULE, query, Some(rest)).await
+                let steps = Steps::new(proxy, selection);
+                let result = confirm(steps, &RESCHEDULE, query, Some(rest)).await;
+                result.map_err(|err| explain_lost_response(err, &RESCHEDULE, None))
             }
         };
         let problem = match result {
@@ -337,6 +342,22 @@ async fn confirm<Q: Serialize>(
     Ok(exit)
 }
 
+/// Says how to go on if the first step of a change has lost its response.
+fn explain_lost_response(
+    err: anyhow::Error,
+    change: &Change,
+    backup: Option<u64>,
+) -> anyhow::Error {
+    if !is_response_lost(&err) {
+        return err;
+    }
+    let undo = backup
+        .map(format_backup_id)
+        .map(|id| format!(". To restore them, run `rocketmq-timer-proxy undo {id}`"));
+    let (verb, remedy, undo) = (change.verb, change.remedy, undo.unwrap_or_default());
+    anyhow::anyhow!("{err:#}. Messages may have been {verb}; to finish, {remedy}{undo}")
+}
+
 /// The proxy's refusal, or the reason why there is no response.
 fn as_problem(err: &anyhow::Error) -> Problem {
     err.downcast_ref().cloned().unwrap_or_else(|| Problem::unavailable(format!("{err:#}")))
@@ -360,4 +381,32 @@ async fn preview_rest(
 fn add_missing<T>(text: &mut Text, all: &Merged<T>) {
     text.field("unanswered", all.unanswered.join(", "));
     text.field("problems", as_flags(&all.problems.join(", ")));
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cancel_whose_response_is_lost_names_its_backup() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut lines = BufReader::new(stream).lines();
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+        });
+        let proxy = AdminOptions { admin, ..AdminOptions::default() };
+        let query = CancelSelectionQuery { confirm: "token".into(), cursor: None, no_backup: None };
+        let cancel = SelectionCommand::Cancel(SelectionQuery::default(), query);
+
+        let lost = Box::pin(cancel.run(&proxy)).await.unwrap_err().to_string();
+
+        let id = format_backup_id(backup_id("token", None).unwrap());
+        for part in ["may have been cancelled", CANCEL.remedy, id.as_str()] {
+            assert!(lost.contains(part), "{lost}");
+        }
+    }
 }
