@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 
-use crate::config::times::parse_time;
+use crate::config::times::{parse_time, to_ascii};
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
 use crate::intercept::meant_time::EARLY_MS;
@@ -97,12 +97,14 @@ fn parse_within<T: PartialOrd, Shown: Display>(
 }
 
 /// Validates a time but returns the text, so that a duration is relative to when it is used.
+/// The text is in ASCII, so a sign is its first character however it was typed.
 pub(super) fn time(text: &str) -> Result<String, Invalid> {
-    parse_time(text, 0).map(|_| text.to_owned())
+    parse_time(text, 0).map(|_| to_ascii(text).trim().to_owned())
 }
 
 /// Like [`time()`], but rejects negative durations.
 pub(super) fn delay(text: &str) -> Result<String, Invalid> {
+    let text = &*to_ascii(text);
     if text.trim_start().starts_with('-') {
         Err(Invalid("a delay cannot be negative".to_owned()))
     } else if time(text).is_ok() && text.parse().is_ok_and(|ms| EARLY_MS.contains(&ms)) {
@@ -155,6 +157,14 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sign_of_a_duration_is_seen_however_it_is_typed() {
+        for text in ["-5m", "－5m", "5分钟前"] {
+            assert_eq!(delay(text), Err(Invalid("a delay cannot be negative".to_owned())));
+        }
+        assert_eq!(time("＋15分钟"), Ok("+15m".to_owned()));
+    }
 
     #[test]
     fn localhost_is_the_only_name_accepted_as_an_address() {
