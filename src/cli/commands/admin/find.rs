@@ -112,7 +112,12 @@ fn headline(query: &FindQuery, result: &FindResult) -> String {
              {text:?})"
         ),
     };
-    format!("{}{among}", summary(message))
+    let unchecked = match (&result.consumption_error, &result.consumption) {
+        (Some(_), _) => "; the consumers were not looked up",
+        (None, Some(it)) if it.more => "; the consumers of earlier messages were not looked up",
+        (None, _) => "",
+    };
+    format!("{}{among}{unchecked}", summary(message))
 }
 
 fn summary(message: &Message) -> String {
@@ -166,5 +171,24 @@ fn render_messages(result: &mut FindResult, text: &mut Text) {
     found.render(text);
     if has_more {
         text.line("further keys or names contain the text; `list --contains` shows them all");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::consumption::Consumption;
+
+    #[test]
+    fn the_headline_says_if_a_dead_letter_could_have_been_missed() {
+        let mut result = FindResult::default();
+        result.found.messages.push(Message::default());
+        result.conclusion.worst = Some(0);
+        let has_remark =
+            |it: &FindResult| headline(&FindQuery::default(), it).ends_with("not looked up");
+        assert!(!has_remark(&result));
+        let consumption = Some(Consumption { deliveries: Vec::new(), more: true });
+        assert!(has_remark(&FindResult { consumption, ..result.clone() }));
+        assert!(has_remark(&FindResult { consumption_error: Some("busy".into()), ..result }));
     }
 }
