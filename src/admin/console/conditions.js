@@ -84,7 +84,7 @@ function actions({ code, limit, params: { broker = "", topic = "" } }) {
     case "topic-not-writable":
       return [list("overdue")];
     case "series-expired":
-      return [list("series")];
+      return [html("a", { href: href("series", { topic }) }, t("Series"))];
     case "handoff-in-doubt":
       return [list("in-doubt")];
     case "topic-quota":

@@ -9,14 +9,13 @@ import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { button, dim, html, notice, present, table, toolbar } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
-import { Panel, missingProxies } from "./panel.js";
+import { Panel, missingNotice } from "./panel.js";
 import { proxyText } from "./proxy-text.js";
 import { messagesLink, navigate } from "./route.js";
 
 /** @param {ExpiredHandled} result */
 function resultNotices(result) {
   const { queued, skipped, discarded, remaining, reasons = [] } = result;
-  const proxies = missingProxies(result);
   return present([
     queued > 0 && notice("good", t("Queued for delivery: {messages}.", { messages: messageCount(queued) })),
     skipped > 0 &&
@@ -24,7 +23,7 @@ function resultNotices(result) {
     discarded > 0 && notice("good", t("Discarded: {messages}.", { messages: messageCount(discarded) })),
     remaining > 0 && notice("warning", t("Still saved: {messages}.", { messages: messageCount(remaining) })),
     ...reasons.map((it) => notice("bad", proxyText(it))),
-    proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
+    missingNotice(result),
     queued + skipped + discarded + remaining === 0 && dim(t("No message matches.")),
   ]).map((it) => html("div", {}, it));
 }
@@ -73,13 +72,12 @@ async function discard(topic, confirm) {
 
 /** @param {string} topic @param {string} title @param {Merged & {count?: number, confirm?: string}} preview */
 function confirmDiscard(topic, title, preview) {
-  const proxies = missingProxies(preview);
   return openDialog({
     title,
     content: [
       ageLabel(Date.now()),
       notice("warning", t("This deletes {messages} for good.", { messages: messageCount(preview.count ?? 0) })),
-      proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
+      missingNotice(preview),
     ],
     submitLabel: t("Discard"),
     isDestructive: true,

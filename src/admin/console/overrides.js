@@ -8,7 +8,7 @@ import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, present, prose, select, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
-import { Panel, combineMissing, missingProxies } from "./panel.js";
+import { Panel, combineMissing, missingNotice } from "./panel.js";
 import { proxyText } from "./proxy-text.js";
 import { timeField } from "./time-field.js";
 import { parseTime } from "./time-input.js";
@@ -28,12 +28,11 @@ function keptPause({ kept, paused, pausedUntil = "", by = "", reason = "" }) {
 export async function apply(method, path, body) {
   try {
     const result = /** @type {OverrideSet} */ (await request(method, path, body));
-    const proxies = missingProxies(result);
     const { redriven, warning } = result;
     return present([
       redriven !== undefined && notice("good", t("Retrying {messages}.", { messages: messageCount(redriven) })),
       keptPause(result),
-      proxies && notice("warning", t("Applied, but not confirmed by {proxies}.", { proxies })),
+      missingNotice(result, "Applied, but not confirmed by {proxies}."),
       warning && notice("warning", proxyText(warning)),
     ]).map((it) => html("div", {}, it));
   } finally {
@@ -211,7 +210,7 @@ export function describePause(pause) {
 }
 
 /** @param {string} topic @param {string} name */
-function resumeSeriesButton(topic, name) {
+export function resumeSeriesButton(topic, name) {
   const title = t("Resume {topic}?", { topic: name });
   const text = t("Skipped occurrences are not delivered later.");
   const path = `series/pauses${queryString({ topic, name })}`;

@@ -10,7 +10,7 @@ import { ApiError } from "./api.js";
 import { errorText } from "./dialog.js";
 import { button, dim, html, notice, present } from "./dom.js";
 import { focusedPlace, restoreFocus } from "./focus.js";
-import { SECOND, formatTime } from "./format.js";
+import { SECOND } from "./format.js";
 import { t } from "./i18n.js";
 import { guardClicks, isAiming } from "./pointer.js";
 import { proxyText } from "./proxy-text.js";
@@ -43,8 +43,14 @@ function partialNote(response, text = "Without the data of {proxies}.") {
   return proxies && html("p", { class: "partial" }, t(text, { proxies }));
 }
 
+/** For a preview or the result of a change. @param {Merged} response @param {Text} text */
+export function missingNotice(response, text = "Without the messages that are known only to {proxies}.") {
+  const proxies = missingProxies(response);
+  return proxies && notice("warning", t(text, { proxies }));
+}
+
 /** @param {Merged} response */
-const lossNotices = ({ lost = [] }) =>
+export const lossNotices = ({ lost = [] }) =>
   lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) })));
 
 /** @template {Merged} Data */
@@ -135,9 +141,8 @@ export class Panel {
 
   /** @param {unknown} error */
   #showError(error) {
-    const age = this.#shown && t("The data below is from {time}.", { time: formatTime(this.#shown.atMs) });
     const retry = button(t("Retry"), { "data-action": "retry" }, () => this.refresh());
-    const failure = notice("bad", html("span", {}, errorText(error)), age && html("span", {}, age), retry);
+    const failure = notice("bad", html("span", {}, errorText(error)), retry);
     const notices = [failure, error instanceof ApiError && partialNote(error.missing, this.#options.partialText)];
     this.#show(this.#shown ? "outdated" : "failed", notices, this.#shown ? null : []);
   }

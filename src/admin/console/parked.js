@@ -9,7 +9,7 @@ import { dim, html, notice, prose } from "./dom.js";
 import { t } from "./i18n.js";
 import { confirmBulkCancel } from "./message-actions.js";
 import { redriveButton } from "./overrides.js";
-import { combineMissing, missingProxies } from "./panel.js";
+import { combineMissing, missingNotice } from "./panel.js";
 import { asProxyText, english, proxyText } from "./proxy-text.js";
 import { shorten } from "./text.js";
 
@@ -62,12 +62,12 @@ async function loadParked(topic) {
 function openCancelAll(parked) {
   const title = t("Cancel all");
   if (typeof parked === "string") return openDialog({ title, content: [notice("bad", parked)] });
-  const proxies = missingProxies(parked);
   const limits = [
-    proxies && t("Without the messages that are known only to {proxies}.", { proxies }),
-    parked.lost?.length && t("Messages that cannot be read stay parked."),
-    parked.next && t("This covers the first {count}. Repeat it for the rest.", { count: MAX_CANCELS }),
-  ].flatMap((it) => (it ? [notice("warning", it)] : []));
+    missingNotice(parked),
+    Boolean(parked.lost?.length) && notice("warning", t("Messages that cannot be read stay parked.")),
+    parked.next &&
+      notice("warning", t("This covers the first {count}. Repeat it for the rest.", { count: MAX_CANCELS })),
+  ];
   if (parked.messages.length === 0) return openDialog({ title, content: [...limits, dim(t("No message matches."))] });
   return confirmBulkCancel(parked.messages, limits);
 }

@@ -12,7 +12,7 @@ import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, button, dim, html, input, notice, present, prose, table } from "./dom.js";
 import { messageCount, t } from "./i18n.js";
 import { MAX_ROWS, ORDER, OUTCOMES, failure, previewColumns, seriesEndNotice } from "./message-actions.js";
-import { missingProxies } from "./panel.js";
+import { lossNotices, missingNotice, missingProxies } from "./panel.js";
 import { Progress } from "./progress.js";
 import { proxyText } from "./proxy-text.js";
 import { selectionSummary } from "./selection-summary.js";
@@ -97,18 +97,17 @@ async function cancelAll({ query, expected }, tally, task) {
 
 /** Says why messages may be left. @param {Tally} tally @param {number} expected @returns {Child[]} */
 function limitNotices({ missing, results, isComplete, isFinished, isUncertain, error }, expected) {
-  const proxies = missingProxies(missing);
   const rest = Math.max(0, expected - results);
   const messages = messageCount(rest);
   if (isFinished && isComplete) {
     return [rest > 0 && notice("warning", t("No longer held or no longer matching · {messages}", { messages }))];
   }
-  const isUnknown = isUncertain || proxies !== "";
+  const isUnknown = isUncertain || missingProxies(missing) !== "";
   const restText = isUnknown ? "Unknown: may have been cancelled · {messages}" : "Not reached · {messages}";
   return [
     error !== null && notice("bad", errorText(error)),
-    proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies })),
-    ...(missing.lost ?? []).map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) }))),
+    missingNotice(missing, "No result from {proxies}, which may hold copies."),
+    ...lossNotices(missing),
     rest > 0 && notice("warning", t(restText, { messages })),
     !isUncertain && notice("bad", t("The cancel is not complete. Repeat it for the remaining messages.")),
     isUncertain && notice("bad", t("The cancel may not be complete. Repeat it to find out, and to finish it.")),
@@ -176,12 +175,11 @@ function replacingNotices(count) {
 /** @param {SearchStep} found @returns {Child[]} */
 function previewContent(found) {
   if (found.cursor) return [notice("warning", t("The preview was stopped. Nothing has been cancelled."))];
-  const { matched, messages, series = 0, seriesNames = [], replacing = 0, lost = [] } = found;
-  const proxies = missingProxies(found);
+  const { matched, messages, series = 0, seriesNames = [], replacing = 0 } = found;
   const limits = [
     found.warning && notice("warning", proxyText(found.warning)),
-    proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
-    ...lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss: proxyText(loss) }))),
+    missingNotice(found),
+    ...lossNotices(found),
   ];
   if (matched === 0) return [...limits, dim(t("No message matches."))];
   return [

@@ -6,14 +6,15 @@
 
 import { changeButton, queryString } from "./api.js";
 import { openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, searchForm, table, toolbar } from "./dom.js";
+import { badge, dim, field, html, input, notice, searchForm, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { cancelSeriesButton, runNowButton } from "./message-actions.js";
 import { MAX_TEXT_BYTES, loadPage, readFilter, ruleText, stateBadge } from "./message-search.js";
 import { pager } from "./messages.js";
-import { apply, pauseText } from "./overrides.js";
+import { apply, pauseText, resumeSeriesButton } from "./overrides.js";
 import { Panel } from "./panel.js";
+import { proxyText } from "./proxy-text.js";
 import { href, navigate } from "./route.js";
 import { RunFindings, seriesKey } from "./run-findings.js";
 import { lastRun } from "./series-runs.js";
@@ -44,14 +45,8 @@ function actions(message) {
     changeButton(t(label), action, () =>
       openDialog({ title: `${t(label)}: ${message.name}`, content, submitLabel: t(label), submit }),
     );
-  if (message.series?.paused) {
-    const text = dim(t("Skipped occurrences are not delivered later."));
-    return toolbar(
-      dialogButton("Resume", "resume", [text], () => apply("DELETE", path)),
-      runNowButton(message),
-      cancelSeriesButton(message),
-    );
-  }
+  const others = [runNowButton(message), cancelSeriesButton(message)];
+  if (message.series?.paused) return toolbar(resumeSeriesButton(message.topic ?? "", message.name ?? ""), ...others);
   const [until, reason] = [input("until", ""), input("reason", "")];
   const form = [
     dim(t("Its occurrences are skipped, even if it is registered again. The end is optional.")),
@@ -64,8 +59,7 @@ function actions(message) {
   return toolbar(
     dialogButton("Pause", "pause", form, pause),
     dialogButton("Skip", "skip", [skipText], () => apply("PUT", path, { for: "next" })),
-    runNowButton(message),
-    cancelSeriesButton(message),
+    ...others,
   );
 }
 
@@ -107,6 +101,7 @@ export function seriesView({ key = "", contains = key, topic = "", size = "50", 
       return page;
     },
     render: (page) => [
+      page.warning && notice("warning", proxyText(page.warning)),
       page.messages.length > 0 ? table(columns(findings), page.messages, seriesKey) : dim(t("No series matches.")),
       (page.next || after) && pager(filter, page),
     ],

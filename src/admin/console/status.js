@@ -4,7 +4,7 @@
 /** @import {Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
-import { getStatus } from "./api.js";
+import { access, getStatus } from "./api.js";
 import { conditionLine, conditionList, problemsOf } from "./conditions.js";
 import { html } from "./dom.js";
 import { formatDuration, formatNumber, formatTime } from "./format.js";
@@ -75,13 +75,15 @@ function headline(status) {
 
 /** @param {Status} status */
 function counters(status) {
+  // A team gets the journals without their counts.
+  const journals = access?.team ? undefined : status.journals;
   /** @type {[Text, number | undefined, string][]} */
   const all = [
     ["Pending", status.pending, href("messages")],
     ["Overdue", status.overdue, href("messages", { state: "overdue" })],
     ["Parked", status.parked, href("messages", { state: "parked" })],
     ["In doubt", status.inDoubt || undefined, href("messages", { state: "in-doubt" })],
-    ["Unprotected", status.journals?.reduce((sum, it) => sum + it.unprotected, 0), href("cluster")],
+    ["Unprotected", journals?.reduce((sum, it) => sum + it.unprotected, 0), href("cluster")],
   ];
   const counter = (/** @type {(typeof all)[number]} */ [label, count, target]) =>
     count !== undefined && html("a", { href: target }, html("strong", {}, formatNumber(count)), " ", t(label));

@@ -46,7 +46,6 @@ export const zh = {
   Refresh: "刷新",
   "As of {time} ({ago})": "数据截至 {time}（{ago}）",
   "The proxy did not respond. The change may have taken effect.": "定时代理没有响应。变更可能已经生效。",
-  "The data below is from {time}.": "以下是 {time} 的数据。",
   "{messages} late, the oldest by {duration}": "{messages}逾期，最长 {duration}",
   "Some due messages are not being delivered": "部分已到期的消息未在投递",
   "No message is late": "没有消息逾期",

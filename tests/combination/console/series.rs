@@ -32,7 +32,7 @@ fn a_series_is_paused_run_and_resumed_on_its_page() {
     console.open_until("series", "#series", "None yet");
     for (action, result) in [
         ("pause", "Paused"),
-        ("resume", "Pending"),
+        ("resume-series", "Pending"),
         ("skip", "Skips the occurrence"),
         ("run", "Due now"),
     ] {
