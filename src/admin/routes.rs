@@ -10,7 +10,7 @@ use axum::routing::any;
 use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
-use super::auth::{BodyLimits, RoutePolicy, authorize};
+use super::auth::{BodyLimits, Callers, RoutePolicy, authorize};
 use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
@@ -560,10 +560,11 @@ pub(super) fn router(services: Arc<AdminServices>) -> Router {
             format!("{} does not support this method; GET / lists the methods", uri.path()),
         )
     };
+    let policy = RoutePolicy { callers: Callers::Teams, ..RoutePolicy::DEFAULT };
     let errors = Router::new()
         .route("/api/v1/timers/", any(|| async { Problem::of("id", "is empty") }))
         .route("/api/{*path}", any(unknown))
-        .route_layer(from_fn_with_state((Arc::clone(auth), RoutePolicy::DEFAULT), authorize));
+        .route_layer(from_fn_with_state((Arc::clone(auth), policy), authorize));
     let routes = table().into_iter().fold(Router::new(), |router, route| {
         router.route(route.path, route.into_handler(&services))
     });
