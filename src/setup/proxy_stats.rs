@@ -12,8 +12,7 @@ use crate::api::{header, path};
 #[derive(Deserialize)]
 pub(crate) struct ProxyStats {
     /// With teams, it needs an operator's token.
-    #[serde(default)]
-    pub(crate) pending: u64,
+    pending: Option<u64>,
     /// Empty unless the proxy has accepted the token.
     #[serde(default)]
     pub(crate) config: BTreeMap<String, String>,
@@ -31,7 +30,26 @@ impl ProxyStats {
         Ok(Self { store, process: response.header(header::PROCESS), ..response.json()? })
     }
 
+    pub(crate) fn may_have_messages(&self) -> bool {
+        self.pending != Some(0)
+    }
+
     pub(crate) fn flag(&self, name: &str) -> &str {
         self.config.get(name).map_or("", String::as_str)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_that_hides_its_count_may_have_messages() {
+        for (json, expected) in
+            [(r#"{"pending": 0}"#, false), (r#"{"pending": 1}"#, true), ("{}", true)]
+        {
+            let stats: ProxyStats = serde_json::from_str(json).unwrap();
+            assert_eq!(stats.may_have_messages(), expected, "{json}");
+        }
     }
 }

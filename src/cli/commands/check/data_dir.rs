@@ -9,6 +9,7 @@ use super::{CheckReport, Checker, journal};
 use crate::app::App;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::disk::{Disk, DiskOp, Fault};
+use crate::setup::ProxyStats;
 use crate::store::{Depth, DirectoryState, InspectReport, OpenError, survey_unlocked};
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::util::text::plural;
@@ -38,7 +39,7 @@ pub(super) async fn check(checker: &Checker<'_>, name_servers: &[String]) -> Opt
         Contents::InUse { store_id } => {
             let running = RunningProxy::find(report, settings, store_id).await;
             check_state_files(report, data_dir);
-            let has_messages = running.stats.as_ref().is_none_or(|it| it.pending > 0);
+            let has_messages = running.stats.as_ref().is_none_or(ProxyStats::may_have_messages);
             check_binding(checker, name_servers, has_messages).await;
             return Some(running);
         }
