@@ -32,6 +32,7 @@ async fn a_forecast_says_how_to_see_the_messages_after_its_range() {
         let (actual, text) = run_cli(&proxy, &args).await;
         assert_eq!(actual, code, "{flags}: {text}");
         assert!(text.contains(expected), "{flags}: {text}");
+        assert!(!text.contains("highest delivery rate"), "{flags}: {text}");
     }
     drop(client);
     proxy.stop().await;

@@ -389,7 +389,7 @@ impl Render for Forecast {
             };
             text.field("due later", later);
         }
-        text.field("highest delivery rate so far, per second", self.fastest_per_second);
+        text.optional("highest delivery rate so far, per second", nonzero(self.fastest_per_second));
         text.optional("warning", self.warning.as_ref());
     }
 }
