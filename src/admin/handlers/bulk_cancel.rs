@@ -42,9 +42,6 @@ pub(crate) async fn cancel(
 ) -> Result<Response, Problem> {
     let query: CancelListQuery = call.query()?;
     let topic = query.topic.as_deref();
-    if let Some(topic) = topic {
-        call.check_topic(topic)?;
-    }
     let list = cancel_list::parse(&body, &query)?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
     if call.is_forwarded() {

@@ -24,9 +24,6 @@ use crate::config::units::Millis;
 
 pub(crate) async fn step(State(api): Api, call: ApiCall) -> Reply<FindResult> {
     let query: FindQuery = call.query()?;
-    if let Some(topic) = &query.topic {
-        call.check_topic(topic)?;
-    }
     let mut result = match &query.cursor {
         Some(cursor) => Box::pin(PartSearch::decode(cursor)?.step(&api, &call, &query)).await?,
         None => {
