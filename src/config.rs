@@ -126,7 +126,7 @@ pub struct Policy {
     pub max_delay_ms: i64,
     /// Whether `--max-delay` was given. No delay within it is then taken for a mistaken unit.
     pub has_own_max_delay: bool,
-    /// How to handle invalid or too long delays (P1, P3 and P12 in docs/reference/semantics.md).
+    /// How to handle invalid or too long delays (P1, P3 and P12 in docs/design/rule-tests.md).
     pub bad_delay: BadDelay,
     /// Topics with strict ordering (P8), in addition to topics with an order configuration and
     /// messages with a sharding key.

@@ -44,7 +44,7 @@ pub struct OfTopic {
 /// A family of counters by reason.
 pub type ByWhy = Family<Why, Counter>;
 
-/// Values of the `why` label. P1 to P22 refer to `docs/reference/semantics.md`.
+/// Values of the `why` label. P1 to P22 refer to `docs/design/rule-tests.md`.
 pub mod why {
     /// P2: the message was already due on arrival.
     pub const PAST: &str = "past";

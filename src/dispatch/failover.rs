@@ -1,7 +1,7 @@
 //! Chooses the broker for a lane: its home broker, a failover target, or none.
 //!
 //! Pure functions that [`super::dispatcher`] calls whenever an input changes. See
-//! `docs/reference/traffic-control.md`.
+//! `docs/guide/traffic-control.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -104,11 +104,12 @@ pub(crate) struct ServeArgs {
     data_dir: PathBuf,
 
     /// Delay of each level (message property DELAY), level 1 first, in the syntax of the brokers'
-    /// messageDelayLevel. Unless this is given, each broker's own table applies, not the stock
-    /// table shown here. "off" leaves delay levels to the broker.
+    /// messageDelayLevel. Unless this is given, each broker's own table applies. "off" leaves
+    /// delay levels to the broker.
     #[arg(
         long,
         value_name = "LIST",
+        hide_default_value = true,
         default_value = config::DEFAULT_DELAY_LEVELS,
         value_parser = config::parse_delay_levels
     )]

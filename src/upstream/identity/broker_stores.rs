@@ -1,5 +1,5 @@
 //! Remembers which store each broker name had, to recognize a broker that returns under a new name.
-//! Does no I/O. The evidence is described in `docs/reference/traffic-control.md`.
+//! Does no I/O. The evidence is described in `docs/guide/traffic-control.md`.
 
 mod probe;
 
