@@ -19,6 +19,7 @@ pub mod clock;
 #[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 pub mod cluster;
 pub mod command;
+pub mod conditions;
 pub mod data_dir;
 #[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 pub mod driver;

@@ -1,32 +1,16 @@
 //! The alerts cover the condition codes, and the runbook and the faults cover the alerts.
 
+use std::collections::BTreeSet;
+
+use test_support::conditions::{alerts, severities_by_code};
+
 use super::read_source;
-
-/// Each text between `start` and the next `end`.
-fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
-    text.split(start).skip(1).map(|rest| rest.split(end).next().unwrap()).collect()
-}
-
-/// The name of each alert, with the codes that it selects.
-fn alerts(rules: &str) -> Vec<(&str, Vec<&str>)> {
-    let mut all = Vec::new();
-    for rule in rules.split("- alert: ").skip(1) {
-        let selection = rule.split(" unless ").next().unwrap();
-        let patterns = between(selection, ":cause{code=", "}");
-        let codes = patterns.iter().flat_map(|it| it.trim_matches(['~', '"']).split('|'));
-        all.push((rule.lines().next().unwrap(), codes.collect()));
-    }
-    assert!(!all.is_empty());
-    all
-}
 
 #[test]
 fn each_page_or_ticket_is_selected_by_exactly_one_alert() {
     let source = read_source("src/api/status/codes.rs");
-    let table = source.split_once("\ncondition_codes! {").unwrap().1;
-    let definitions = between(table, " = \"", "title:");
-    let urgent = definitions.iter().filter(|it| !it.contains("severity: Info"));
-    let mut codes: Vec<_> = urgent.map(|it| it.split('"').next().unwrap()).collect();
+    let urgent = severities_by_code(&source).into_iter().filter(|(_, it)| *it != "Info");
+    let mut codes: Vec<_> = urgent.map(|(code, _)| code).collect();
     // It stands for a peer's unknown code, which that peer exports under its real name.
     codes.retain(|code| *code != "other");
     let rules = read_source("deploy/monitoring/alerts.yml");
@@ -37,15 +21,12 @@ fn each_page_or_ticket_is_selected_by_exactly_one_alert() {
 }
 
 #[test]
-fn the_runbook_has_each_alert_with_its_codes() {
+fn the_runbook_names_each_alert_and_no_other() {
     let rules = read_source("deploy/monitoring/alerts.yml");
     let runbook = read_source("docs/guide/troubleshooting.md");
-    for (name, codes) in alerts(&rules) {
-        let rows = between(&runbook, &format!("| `{name}` |"), "|");
-        assert_eq!(rows.len(), 1, "{name}");
-        assert_eq!(Vec::from_iter(rows[0].split('`').skip(1).step_by(2)), codes, "{name}");
-    }
-    assert_eq!(runbook.matches("\n| `TimerProxy").count(), alerts(&rules).len());
+    let named: BTreeSet<_> = runbook.split('`').filter(|it| it.starts_with("TimerProxy")).collect();
+    let defined: BTreeSet<_> = alerts(&rules).into_iter().map(|(name, _)| name).collect();
+    assert_eq!(named, defined);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Compares the Chinese texts of the conditions and of the proxy's sentences with their sources.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+
+use test_support::conditions::{join_continued_lines, texts_by_code};
 
 /// The sources of reasons, outcomes and warnings. Each of their sentences needs a translation.
 const ORDINARY_SOURCES: [&str; 9] = [
@@ -21,10 +22,6 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
 }
 
-fn join_continued_lines(text: &str) -> String {
-    text.split("\\\n").map(str::trim_start).collect()
-}
-
 /// What a translation must keep: `{placeholders}`, `--flags` and commands.
 fn fixed_parts(text: &str) -> Vec<String> {
     let text = join_continued_lines(text);
@@ -34,18 +31,6 @@ fn fixed_parts(text: &str) -> Vec<String> {
     let mut parts: Vec<_> = names.chain(commands).map(str::to_owned).collect();
     parts.sort();
     parts
-}
-
-/// The title and the remedy of each code. Both files write `code { title: "…", remedy: "…" }`.
-fn texts_by_code(source: &str) -> BTreeMap<&str, [&str; 2]> {
-    let mut all = BTreeMap::new();
-    for (at, _) in source.match_indices("title: \"") {
-        let head = source[..at].rsplit_once('{').unwrap().0;
-        let code = head.split_whitespace().next_back().unwrap().trim_matches(['"', ':']);
-        let mut literals = source[at..].split('"').skip(1).step_by(2);
-        all.insert(code, [literals.next().unwrap(), literals.next().unwrap()]);
-    }
-    all
 }
 
 #[test]

@@ -1,16 +1,21 @@
-//! The CLI and metrics references match the program. `INSTA_UPDATE=always` rewrites them.
+//! The CLI and metrics references and the table of conditions match the program.
+//! `INSTA_UPDATE=always` rewrites them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Command};
 use prometheus_client::encoding::text::encode;
 use rocketmq_timer_proxy::cli;
+use test_support::conditions::{alerts, join_continued_lines, severities_by_code, texts_by_code};
 
 use crate::compat::contract::metrics_with_all_families;
 use crate::lint::sources::read;
 
 const START: &str = "<!-- generated -->\n";
 const END: &str = "<!-- end of generated -->";
+/// A flag is described only once if this many commands have it.
+const MIN_SHARING_COMMANDS: usize = 3;
 
 /// Compares the text between the markers of a page with `expected`.
 fn check(page: &str, expected: &str) {
@@ -44,7 +49,8 @@ fn argument(arg: &Arg) -> String {
         if !values.is_empty() {
             text += &format!(" Values: {}.", values.join(", "));
         }
-        for value in arg.get_default_values().iter().filter(|value| !value.is_empty()) {
+        let is_shown = !arg.is_hide_default_value_set();
+        for value in arg.get_default_values().iter().filter(|it| is_shown && !it.is_empty()) {
             text += &format!(" Default: `{}`.", value.display());
         }
     }
@@ -56,31 +62,107 @@ fn flags(command: &Command) -> Vec<String> {
     arguments.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").map(argument).collect()
 }
 
+/// The flag that a line of [`argument`] describes; `None` for a positional argument.
+fn flag_name(line: &str) -> Option<&str> {
+    line.split(['`', ' ', '[']).nth(2).filter(|name| name.starts_with("--"))
+}
+
+/// The lines that several commands have, by flag. A flag with two such lines is left out, because
+/// its name would not tell which one applies.
+fn shared_flags(lines: &[String]) -> BTreeMap<&str, &str> {
+    let mut common: Vec<&str> = lines.iter().map(String::as_str).collect();
+    common.retain(|line| {
+        lines.iter().filter(|it| it.as_str() == *line).count() >= MIN_SHARING_COMMANDS
+    });
+    let mut shared = BTreeMap::new();
+    for &line in &common {
+        let Some(name) = flag_name(line) else { continue };
+        if common.iter().all(|&other| other == line || flag_name(other) != Some(name)) {
+            shared.insert(name, line);
+        }
+    }
+    shared
+}
+
+/// Replaces the shared lines of a command with one line that names their flags.
+fn abridge(lines: &[String], shared: &BTreeMap<&str, &str>) -> String {
+    let (mut text, mut names) = (String::new(), Vec::new());
+    for line in lines {
+        match shared.iter().find(|(_, it)| **it == line.as_str()) {
+            Some((name, _)) => names.push(format!("`{name}`")),
+            None => text.push_str(line),
+        }
+    }
+    if !names.is_empty() {
+        text += &format!("- [Shared flags](#shared-flags): {}.\n", names.join(", "));
+    }
+    text
+}
+
 #[test]
 fn cli_reference_is_current() {
     let mut root = cli::command().disable_help_subcommand(true);
     root.build();
-    let admin_flags = flags(root.find_subcommand("status").unwrap());
+    let commands: Vec<&Command> = root.get_subcommands().filter(|it| !it.is_hide_set()).collect();
     let serve_flags = flags(root.find_subcommand("serve").unwrap());
-    let mut page = format!("\n## Common admin flags\n\n{}", admin_flags.concat());
-    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
-        let (name, mut own) = (command.get_name(), flags(command));
+    let other_flags: Vec<String> =
+        commands.iter().copied().map(flags).filter(|own| *own != serve_flags).flatten().collect();
+    let shared = shared_flags(&other_flags);
+    assert!(shared.contains_key("--admin"), "{shared:?}");
+    let mut page = "\n## Shared flags\n\n".to_owned();
+    page.extend(shared.values().copied());
+    for command in commands {
+        let (name, own) = (command.get_name(), flags(command));
         let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage: ");
         page +=
             &format!("\n## {name}\n\n    {usage}\n\n{}.\n", escape(about.trim_end_matches('.')));
-        if name != "serve" && own == serve_flags {
-            own = vec!["- All flags of [`serve`](#serve).\n".to_owned()];
-        } else if admin_flags.iter().all(|flag| own.contains(flag)) {
-            own.retain(|flag| !admin_flags.contains(flag));
-            own.push("- The [common admin flags](#common-admin-flags).\n".to_owned());
-        }
-        if !own.is_empty() {
-            page += &format!("\n{}", own.concat());
+        let list = if name == "serve" {
+            own.concat()
+        } else if own == serve_flags {
+            "- All flags of [`serve`](#serve).\n".to_owned()
+        } else {
+            abridge(&own, &shared)
+        };
+        if !list.is_empty() {
+            page += &format!("\n{list}");
         }
     }
     check("docs/reference/cli.md", &(page + "\n"));
+}
+
+/// A title or a remedy as a table cell, with its placeholders in capitals.
+fn condition_cell(text: &str) -> String {
+    let text = join_continued_lines(text);
+    let parts = text.split(['{', '}']).enumerate().map(|(at, part)| match at % 2 {
+        0 => part.to_owned(),
+        _ => part.to_uppercase(),
+    });
+    escape(&parts.collect::<String>()).replace('|', "\\|")
+}
+
+#[test]
+fn table_of_conditions_is_current() {
+    let english = read("src/api/status/codes.rs");
+    let chinese = read("src/admin/console/zh-conditions.js");
+    let rules = read("deploy/monitoring/alerts.yml");
+    let (severities, all_alerts) = (severities_by_code(&english), alerts(&rules));
+    for (page, source, header) in [
+        ("troubleshooting.md", &english, "Condition | Severity | Alert | Meaning | Remedy"),
+        ("troubleshooting.zh-CN.md", &chinese, "状况 | 级别 | 告警 | 含义 | 处理方法"),
+    ] {
+        let mut table = format!("\n| {header} |\n|---|---|---|---|---|\n");
+        for (code, texts) in texts_by_code(source) {
+            let severity = severities[code].to_lowercase();
+            let alert = all_alerts.iter().find(|(_, codes)| codes.contains(&code));
+            let alert = alert.map(|(name, _)| format!("`{name}`")).unwrap_or_default();
+            let [title, remedy] = texts.map(condition_cell);
+            table += &format!("| `{code}` | {severity} | {alert} | {title} | {remedy} |\n");
+        }
+        assert!(table.contains("| `disk-full` | page | `TimerProxyDiskFull` |"), "{table}");
+        check(&format!("docs/guide/{page}"), &(table + "\n"));
+    }
 }
 
 #[test]
