@@ -46,7 +46,7 @@ def floods:
 "- `topics` is like `unnamed`, over 1,000 topics and with mixed sizes. The other topic then gets 5 orders a second, which is less than its share.",
 "- The share counts confirmed holds and cancels.",
 "- A rejection takes CPU time too, so a flood of cheap requests lowers the share most.",
-"- `http` uses up to 512 connections, which is more than a pair's admin port [accepts](resources.md#at-the-limit). A cancel that gets none in 200 ms is not sent.",
+"- `http` uses up to 512 connections, which is more than a pair's admin port [accepts](../guide/capacity.md#file-descriptors). A cancel that gets none in 200 ms is not sent.",
 "- An unconfirmed request got neither code 0 within 3 s nor code 2. It may have been stored.",
 "- Relayed sends use the flood's connections. The last column starts 2 s after the flood, at half the capacity.", "",
 "## Method", "",

@@ -41,11 +41,11 @@ expect_pending() {
 test_names_and_expiry() {
     send_order --name payment-timeout:4711
     send_order --name payment-timeout:4711
-    run reference/names.md 'find --name'
+    run guide/named-messages.md 'find --name'
     expect ' pending '
-    run reference/names.md 'cancel --topic'
+    run guide/named-messages.md 'cancel --topic'
     expect_pending 0
-    run reference/names.md '--state replaced'
+    run guide/named-messages.md '--state replaced'
     expect Orders
 
     run guide/traffic-control.md 'pause'
@@ -77,7 +77,7 @@ test_traffic_control() {
 test_backup() {
     send_order
     run guide/backup.md 'export'
-    run guide/shutdown.md 'systemctl stop'
+    run guide/high-availability.md 'systemctl stop'
     run guide/backup.md 'inspect' DIR "/var/lib/$NAME"
     expect '^ +1 .* Orders broker-a'
     run guide/backup.md 'verify' DIR "/var/lib/$NAME"

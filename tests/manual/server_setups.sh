@@ -9,7 +9,7 @@ start_cluster_with_tls() {
     local home=$WORK/$HOST/home
     shell 'openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca_rsa_private.pem -out ca.pem
         openssl req -newkey rsa:2048 -nodes -subj /CN=server -keyout server.key -out server.csr'
-    run reference/security.md 'openssl x509' 10.0.0.2 10.0.0.1
+    run guide/tls.md 'openssl x509' 10.0.0.2 10.0.0.1
     local -x JAVA_TOOL_OPTIONS="-Dtls.test.mode.enable=false -Dtls.server.certPath=$home/server.pem -Dtls.server.keyPath=$home/server.key"
     start_rocketmq
     start_broker "$RELEASE" "$WORK/other" 10931 9876 broker-b brokerIP1=10.0.0.1 autoCreateTopicEnable=false
@@ -72,7 +72,7 @@ test_retries_and_quotas() {
 
 test_security() {
     run guide/tls.md 'openssl req'
-    serve guide/tls.md 'serve'
+    serve guide/tls.md 'serve --namesrv'
     await 'curl 127.0.0.1:9878/ready' '"ready":true'
     shell 'openssl s_client -connect 127.0.0.1:9877 -CAfile proxy.pem -verify_ip 10.0.0.7 -verify_return_error'
 
@@ -91,7 +91,7 @@ test_peers() {
     chmod 600 "$WORK"/10.0.0.{7,8}/home/tokens
     shell "echo ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE=\$PWD/tokens >>/etc/default/$NAME"
     HOST=10.0.0.8 start_proxy "$NAME serve --admin 0.0.0.0:9878 --peers 10.0.0.7:9878 --admin-token-file tokens $OTHER_FLAGS"
-    serve guide/multiple-proxies.md 'serve' ... "$OTHER_FLAGS"
+    serve guide/high-availability.md 'serve --admin' ... "$OTHER_FLAGS"
     HOST=10.0.0.8 send_order
     run guide/acl.md 'curl' "\$TOKEN" $token
     expect '"outcome":"never"'
@@ -113,7 +113,7 @@ test_peers() {
     await "$NAME list" '10\.0\.0\.8'
     HOST=10.0.0.8 stop_proxy
     restart_proxy "$NAME serve --admin 0.0.0.0:9878 --admin-token-file tokens $OTHER_FLAGS"
-    run guide/multiple-proxies.md '--remove' ADDRESS 10.0.0.8:9878
+    run guide/high-availability.md '--remove' ADDRESS 10.0.0.8:9878
     expect '^removed: 10.0.0.8:9878'
 }
 
@@ -121,22 +121,22 @@ test_journal() {
     local tool
     tool="java -Duser.home=. -cp '$(jars_dir "$RELEASE")/*' org.apache.rocketmq.tools.command.MQAdminStartup"
     write_log_config "$WORK/tools" tools
-    run reference/journal.md 'mqadmin' mqadmin "ROCKETMQ_HOME=$WORK/tools $tool" BROKER_ADDRESS 10.0.0.1:10911
+    run guide/journal.md 'mqadmin' mqadmin "ROCKETMQ_HOME=$WORK/tools $tool" BROKER_ADDRESS 10.0.0.1:10911
     expect success
 
-    serve guide/high-availability.md 'serve --name' ... "$OTHER_FLAGS"
+    serve guide/journal.md 'serve --name' ... "$OTHER_FLAGS"
     await 'curl 127.0.0.1:9878/ready' '"ready":true'
     send_order
     # The pair recovers that message, although both directories are empty.
-    HOST=10.0.0.8 serve guide/topology.md 'serve' '--name a' '--name b' ... "$OTHER_FLAGS"
+    HOST=10.0.0.8 start_proxy "$NAME serve --group a=10.0.0.7,b=10.0.0.8 --name b --admin-token-file tokens $OTHER_FLAGS"
     serve guide/high-availability.md 'serve --group' ... "$OTHER_FLAGS"
     shell "echo ROCKETMQ_TIMER_PROXY_ADMIN=10.0.0.7:9878 >>/etc/default/$NAME"
     await "$NAME find order-4711" '^state +pending'
     await 'curl 10.0.0.7:9878/ready' '"ready":true'
-    run guide/journal-recovery.md 'status'
+    run guide/journal.md 'status'
     expect '^a .* owner'
 
     stop_process "$OTHER_BROKER" KILL
-    run guide/high-availability.md '--force'
+    run guide/journal.md '--force'
     expect broker-a
 }

@@ -11,11 +11,11 @@ test_tools() {
 # With small sizes. Each fails if a message is early or lost.
 test_benchmarks() {
     local -a quick=(' bench ' ' bench --quick --messages 200 ')
-    run guide/capacity.md 'bench' "${quick[@]}"
-    run reference/resources.md 'bench pending' "${quick[@]}" 1000000 2000
-    run reference/resources.md 'bench mixed' "${quick[@]}" ' reclaim ' ' reclaim --pending 2000 '
-    run reference/resources.md 'bench names' "${quick[@]}"
-    run reference/resources.md 'bench cancel' "${quick[@]}" 1000000 2000
+    run guide/capacity.md 'bench --data-dir' "${quick[@]}"
+    run guide/capacity.md 'bench pending' "${quick[@]}" 1000000 2000
+    run guide/capacity.md 'bench mixed' "${quick[@]}" ' reclaim ' ' reclaim --pending 2000 '
+    run guide/capacity.md 'bench names' "${quick[@]}"
+    run guide/capacity.md 'bench cancel' "${quick[@]}" 1000000 2000
 }
 
 # A debug build, because an optimized one takes a quarter of an hour.

@@ -16,7 +16,7 @@ const TERMS: [&str; 4] = [
     "About 70 MiB, plus bounded buffers",
     "32 B for each message that is due within minutes",
     "About 1 KiB for each topic",
-    "Up to 40 B for each key in the newest 64 MiB of the log, and after a lookup 9 B",
+    "Up to 40 B for each key in the newest 64 MiB of the log",
 ];
 /// The part of the 70 MiB that the program's code takes. A debug build has more of it.
 const CODE_BYTES: usize = 30 * MIB;

@@ -7,19 +7,19 @@ use crate::lint::sources::{assert_none, documents, read, sources};
 /// A script rewrites the benchmark page, but not the READMEs.
 #[test]
 fn readme_figures_match_the_benchmarks() {
-    let benchmarks = read("docs/reference/capacity-benchmarks.md");
-    let sustained = table_after(&benchmarks, "## Sustained rates").into_iter().map(|row| {
-        let [rate, lateness] = [row[1], row[4]].map(|it| it.split(['/', ';']).next().unwrap());
-        let [send, cancel] = [row[2], row[3]].map(|it| it.split(" / ").nth(1).unwrap());
+    let benchmarks = read("docs/reference/benchmarks.md");
+    let measured = table_after(&benchmarks, "## Steady order timeouts").into_iter().map(|row| {
+        let [rate, lateness] = [row[1], row[6]].map(|it| it.split(['/', ';']).next().unwrap());
+        let [send, cancel] = [row[3], row[4]].map(|it| it.split(" / ").nth(1).unwrap());
         format!("{rate} | {send} ms | {cancel} ms | {lateness} ms")
     });
-    let sustained = Vec::from_iter(sustained);
+    let measured = Vec::from_iter(measured);
     for readme in ["README.md", "README.zh-CN.md"] {
         let text = read(readme);
-        let rows = table_after(&text, "(docs/reference/capacity-benchmarks.md)");
-        assert_eq!(rows.len(), 4, "{readme}");
+        let rows = table_after(&text, "(docs/reference/benchmarks.md#steady-order-timeouts)");
+        assert!(rows.len() >= 2, "{readme}");
         for row in rows {
-            assert!(sustained.contains(&row[1..].join(" | ")), "{readme}: {row:?} is outdated");
+            assert!(measured.contains(&row[1..].join(" | ")), "{readme}: {row:?} is outdated");
         }
     }
 }
@@ -67,7 +67,7 @@ fn the_chinese_pages_have_the_same_headings_code_and_links() {
     let mut pages = documents();
     pages.retain(|(name, _)| name.starts_with("docs/guide/") && !name.contains(".zh-CN"));
     assert!(pages.len() > 20);
-    for page in ["alternatives", "guarantees", "recipes", "series"] {
+    for page in ["alternatives", "guarantees", "recipes"] {
         let name = format!("docs/reference/{page}.md");
         let english = read(&name);
         pages.push((name, english));

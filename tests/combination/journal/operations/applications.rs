@@ -1,5 +1,5 @@
 //! What applications see during each event. Each test prints its measurements, and fails if they
-//! break the promises of `docs/reference/availability.md`.
+//! break the promises of `docs/guide/high-availability.md`.
 //!
 //! `ROCKETMQ_TIMER_PROXY_TEST_BINARY` is an optimized build, because a debug build is too slow for a
 //! handover under this load. `ROCKETMQ_TIMER_PROXY_TEST_LOGS` names a directory that keeps the proxies' logs.
