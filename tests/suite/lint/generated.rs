@@ -150,7 +150,7 @@ fn table_of_conditions_is_current() {
     let (severities, all_alerts) = (severities_by_code(&english), alerts(&rules));
     for (page, source, header) in [
         ("troubleshooting.md", &english, "Condition | Severity | Alert | Meaning | Remedy"),
-        ("troubleshooting.zh-CN.md", &chinese, "状况 | 级别 | 告警 | 含义 | 处理方法"),
+        ("troubleshooting.zh-CN.md", &chinese, "状况 | 级别 | 告警 | 含义 | 处理办法"),
     ] {
         let mut table = format!("\n| {header} |\n|---|---|---|---|---|\n");
         for (code, texts) in texts_by_code(source) {
