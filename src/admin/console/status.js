@@ -47,6 +47,7 @@ function symptoms(status) {
   return [
     conditions.some((it) => it.severity !== "info" && SEND_FAILURES.includes(it.code)) &&
       t("Delayed sends are failing"),
+    conditions.some((it) => it.code === "quota-exceeded") && t("Delayed sends beyond a quota are rejected"),
     late > 0 && lateness(status),
     (parked + inDoubt > 0 || (paused > 0 && !pauseEnd)) && t("Some due messages are not being delivered"),
     pauseEnd && t("{messages} paused until {time}", { messages: messageCount(paused), time: formatTime(pauseEnd) }),

@@ -70,6 +70,7 @@ export const zhProxy = {
   "timed out after {duration}": "{duration} 后超时",
   "the lookup's {seconds} s have passed": "查询已超过 {seconds} 秒",
   "most rejections are for the topics {topics}, from {clients}": "被拒绝的发送主要属于主题 {topics}，来自 {clients}",
+  "most recently from client {client}": "最近一次来自客户端 {client}",
   "the proxy's clock is {seconds} s ahead": "定时代理的时钟快了 {seconds} 秒",
 
   // Journals.
@@ -86,6 +87,10 @@ export const zhProxy = {
   "Its messages are delivered without a lease, so a standby may duplicate them":
     "它的消息在没有租约的情况下投递，备用定时代理可能重复投递",
   "They are only on this disk until they are evacuated to a peer": "在转移到对等定时代理之前，它们只存在于本机磁盘上",
+  "the broker has no master, and {other} does not have its journal":
+    "该 Broker 没有主节点，{other} 上也没有它的复制日志",
+  "keep {broker} until these messages are delivered, or repeat the redirect with --permanent, which reassigns them to the journal on {to}":
+    "请保留 {broker}，直到这些消息投递完毕；或加上 --permanent 再次重定向，把它们改派到 {to} 上的复制日志",
   "It is retired": "它已停用",
   "this standby is behind, so a takeover would be late": "此备用定时代理进度落后，接管会延迟",
   "the broker responds with code {code}": "Broker 返回错误码 {code}",
