@@ -72,16 +72,14 @@ async fn undo(proxy: &AdminOptions, query: UndoQuery) -> anyhow::Result<Exit> {
     let mut all = Merged::complete(Undone::default());
     let mut signals = Signals::listen()?;
     let result = tokio::select! {
-        result = run_steps(proxy, &query, &mut all) => result,
-        _ = signals.stop_requested() => {
-            Err(anyhow::anyhow!("interrupted; the running step may have restored more"))
-        }
+        result = run_steps(proxy, &query, &mut all) => Some(result),
+        _ = signals.stop_requested() => None,
     };
-    if let Err(err) = result {
-        if all.body.files == 0 {
-            return Err(err);
-        }
-        all.problems.push(format!("{err:#}"));
+    match result {
+        Some(Ok(())) => {}
+        Some(Err(err)) if all.body.files == 0 => return Err(err),
+        Some(Err(err)) => all.problems.push(format!("{err:#}")),
+        None => all.problems.push("interrupted; the running step may have restored more".into()),
     }
     if proxy.json {
         say!("{}", serde_json::to_string(&all)?);
