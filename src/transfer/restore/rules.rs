@@ -40,8 +40,8 @@ pub(super) enum Verdict {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Restore {
     stamp: Stamp,
-    /// The acceptance time of the cancelled message. After a second mistake, one export can
-    /// therefore restore a message again.
+    /// Part of the new id. For an undo, it is the message's acceptance time. Otherwise it is the time
+    /// of the last cancel, so that one export can restore a message again after a second mistake.
     cancelled: EpochMs,
     may_have_arrived: bool,
 }
@@ -128,7 +128,7 @@ impl Judge {
         endings: &Endings,
         later: &[OperatorCancel],
     ) -> Verdict {
-        let Some(cancelled) = later.iter().map(|it| it.accepted_ms).max() else {
+        let Some(cancelled) = later.iter().map(|it| it.at_ms).max() else {
             return Verdict::ImportAsIs;
         };
         let is_overdue = hold.due_ms <= self.now_ms;

@@ -112,7 +112,11 @@ fn a_backup_restores_the_reminders_that_a_bad_release_has_replaced() {
     // Of two restored messages of a name, the later one stays.
     test.expect_output(B, &["undo", &other], 0, "1 restored");
     test.expect_output(A, &restore, 0, "0 imported, ");
-    test.finish(&[&good[0], &good[1], &wrongly_cancelled, &good[6]]);
+    // A second cancel of that one lets the same export restore the earlier one again.
+    test.cancel_in_bulk(B, &["--all", "--from", "4h"]);
+    test.expect_output(A, &restore, 0, "1 imported, ");
+    test.expect_output(B, &restore, 0, "0 imported, ");
+    test.finish(&[&good[0], &good[1], &good[5], &good[6]]);
 }
 
 #[test]
