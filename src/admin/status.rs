@@ -213,7 +213,9 @@ impl StatusService {
             // Series wait for the disk, so removing a rate limit would not help.
             status.causes.retain(|it| it.kind != CauseKind::RateLimited);
         }
-        if !self.cluster.bound().borrow().is_foreign() {
+        if scope.is_limited() {
+            status.causes.iter_mut().for_each(diagnosis::remove_force_hint);
+        } else if !self.cluster.bound().borrow().is_foreign() {
             let overrides = self.overrides.current();
             let clusters = self.cluster.master_clusters();
             let missing = self.missing_brokers.borrow();

@@ -37,8 +37,11 @@ export const SEVERITIES = {
   info: { tone: "neutral", label: "Note" },
 };
 
-/** A team gets these in place of a remedy that it cannot apply. @type {Text[]} */
-const TEAM_REMEDIES = [
+const ALREADY_REDIRECTED = "A redirect is already in effect. Restore the broker if you can.";
+
+/** These replace a remedy that is in effect, or that a team cannot apply. @type {Text[]} */
+const SUBSTITUTE_REMEDIES = [
+  ALREADY_REDIRECTED,
   "Ask the operator of the proxy.",
   "Stop its producer, cancel messages, or ask the operator of the proxy to raise the quota.",
 ];
@@ -69,14 +72,14 @@ function collapseRest(key, items, limit, label) {
 }
 
 /** @param {Condition} condition @returns {Child[]} */
-function actions({ code, limit, params: { broker = "", topic = "" } }) {
+function actions({ code, limit, remedy, params: { broker = "", topic = "" } }) {
   const list = (/** @type {string} */ state) => messagesLink(t("Show messages"), { topic, state });
   switch (code) {
     case "broker-unreachable":
     case "broker-failing":
     case "journal-unavailable":
     case "journal-not-recovered":
-      return [broker && redirectButton(broker)];
+      return [broker && remedy !== ALREADY_REDIRECTED && redirectButton(broker)];
     case "messages-parked":
       return [list("parked"), redriveButton(topic)];
     case "messages-late":
@@ -147,8 +150,8 @@ function wholeCommand(command, admin) {
 
 /** @param {Condition} condition */
 function remedy(condition) {
-  const forTeam = TEAM_REMEDIES.find((it) => it === condition.remedy);
-  const text = forTeam ? t(forTeam) : conditionTexts(condition).remedy;
+  const substitute = SUBSTITUTE_REMEDIES.find((it) => it === condition.remedy);
+  const text = substitute ? t(substitute) : conditionTexts(condition).remedy;
   const parts = text.replaceAll(COMMAND_OF_BUTTON, "").split("`");
   const admin = adminAddress(condition);
   const content = parts.map((it, index) => (index % 2 ? wholeCommand(it, admin) : prose(it)));

@@ -189,6 +189,7 @@ export function quotaButton(topic, current, label = t("Change quota")) {
 
 /** @param {string} topic */
 export function resetQuotaButton(topic) {
+  if (access?.team) return null;
   const text = t("The proxy's --max-pending applies again.");
   const title = t("Reset the quota of {topic}?", { topic });
   return confirmButton(t("Reset quota"), "reset-quota", title, text, "DELETE", `quotas${queryString({ topic })}`);
@@ -237,7 +238,7 @@ async function openRedirect(from) {
   const to = select("to", Object.fromEntries(others.map((it) => [it.broker, it.broker])), "");
   const lacksLease = journals.some((it) => it.broker === from && it.role === "waiting");
   const force = input("force", "true", { type: "checkbox" });
-  const forceText = t("Deliver without a journal lease. A standby may then deliver the same messages again.");
+  const forceText = t("Deliver without a journal lease. That can duplicate messages and deliver cancelled ones.");
   return openDialog({
     title,
     content: [
@@ -294,7 +295,7 @@ function statusOverrides({ kind, subject, name, pause, limit, missingAt }) {
     return [{ kind: t("Series paused"), name: subject, series: name, text: describePause(pause), missingAt, actions }];
   }
   if (kind === "quota" && limit) {
-    const text = t("{limit} pending messages per proxy", { limit });
+    const text = limit === 1 ? t("1 pending message per proxy") : t("{limit} pending messages per proxy", { limit });
     const actions = [quotaButton(subject, limit), resetQuotaButton(subject)];
     return [{ kind: t("Quota"), name: subject, text, missingAt, actions }];
   }

@@ -55,6 +55,7 @@ export interface ActiveOverride {
   name?: string;
   pause?: SeriesPause;
   limit?: number;
+  needsOperator?: boolean;
   missingAt?: string[];
 }
 

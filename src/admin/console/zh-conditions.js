@@ -157,7 +157,7 @@ export const zhConditions = {
   "broker-unreachable": {
     title: "无法连接 Broker {broker}",
     remedy:
-      "请启动它，或确保定时代理能访问它的 brokerIP1。如果它不再恢复，请重定向其消息：`redirect {broker} NEW_BROKER`。",
+      "请启动它，或确保定时代理能访问它的 brokerIP1。如果它已永久丢失，请强制重定向：`redirect {broker} NEW_BROKER --force`。启用复制日志时，这可能导致消息重复，或投递已取消的消息。",
   },
   "broker-failing": {
     title: "向 Broker {broker} 投递失败",
@@ -226,7 +226,7 @@ export const zhConditions = {
   "journal-unavailable": {
     title: "Broker {broker} 上的复制日志 {journal} 无法写入",
     remedy:
-      "请保留数据目录并排除故障。如果该 Broker 已永久丢失，请在没有租约的情况下重定向其消息：`redirect {broker} NEW_BROKER --force`。",
+      "请保留数据目录并排除故障。如果该 Broker 已永久丢失，请在没有租约的情况下重定向其消息：`redirect {broker} NEW_BROKER --force`。这可能导致消息重复，或投递已取消的消息。",
   },
   "journal-standby-blocked": {
     title: "备用定时代理无法接管 Broker {broker} 上的复制日志 {journal}",

@@ -108,10 +108,12 @@ export const zh = {
   Quota: "配额",
   "Set a quota": "设置配额",
   "Change quota": "修改配额",
+  "A redirect is already in effect. Restore the broker if you can.": "重定向已生效。如有可能，请恢复该 Broker。",
   "Reset quota": "重置配额",
   "Pending messages": "待投递消息数",
   "The quota applies to each proxy until you reset it. Delayed sends beyond it are rejected.":
     "配额对每个定时代理分别生效，直到被重置。超出配额的延时消息会被拒绝。",
+  "1 pending message per proxy": "每个定时代理 1 条待投递消息",
   "{limit} pending messages per proxy": "每个定时代理 {limit} 条待投递消息",
   "Reset the quota of {topic}?": "重置 {topic} 的配额？",
   "The proxy's --max-pending applies again.": "将重新使用定时代理的 --max-pending。",
@@ -149,8 +151,8 @@ export const zh = {
   "The redirect stays until you remove it, even after the broker has recovered.":
     "重定向在撤销前一直有效，即使该 Broker 已恢复。",
   "Deliver to": "投递到",
-  "Deliver without a journal lease. A standby may then deliver the same messages again.":
-    "没有复制日志的租约也投递。备用定时代理可能重复投递这些消息。",
+  "Deliver without a journal lease. That can duplicate messages and deliver cancelled ones.":
+    "没有复制日志的租约也投递。这可能导致消息重复，或投递已取消的消息。",
   "to {broker}": "到 {broker}",
   "to {broker}, without a lease": "到 {broker}，无需租约",
   "Remove redirect": "撤销重定向",

@@ -9,9 +9,13 @@ use crate::api::status::ConditionCode::{
 };
 use crate::api::status::{Cause, Condition, ConditionParams, Severity};
 use crate::clock::since_boot;
+use crate::overrides::Overrides;
 use crate::upstream::broker_metadata::{MasterHealth, UsedClusters};
 
 type Masters = BTreeMap<String, MasterHealth>;
+
+/// The console translates it by its text.
+const ALREADY_REDIRECTED: &str = "A redirect is already in effect. Restore the broker if you can.";
 
 /// Appends the broker conditions to `all`, which must already have the other conditions. `causes`
 /// supplies the `redirect` hint for a broker without a master. `journaled` has the masters of the
@@ -49,6 +53,27 @@ pub(super) fn add(
         }
     }
     demote_unused_clusters(all, masters, journaled);
+}
+
+/// Replaces each remedy that advises a redirect which is in effect.
+pub(super) fn drop_applied_remedies(
+    all: &mut [Condition],
+    overrides: &Overrides,
+    has_journal: bool,
+) {
+    for condition in all {
+        let Some(broker) = &condition.params.broker else { continue };
+        let is_applied = match condition.code {
+            BrokerUnreachable | JournalUnavailable if has_journal => overrides.is_forced(broker),
+            BrokerUnreachable | BrokerFailing | JournalNotRecovered => {
+                overrides.redirects.contains_key(broker)
+            }
+            _ => false,
+        };
+        if is_applied {
+            ALREADY_REDIRECTED.clone_into(&mut condition.remedy);
+        }
+    }
 }
 
 /// The brokers that were unreachable when the name servers last listed a master.
@@ -96,5 +121,27 @@ fn demote_unused_clusters(all: &mut [Condition], masters: &Masters, journaled: &
         if is_about_broker && cluster_of(condition).is_some_and(is_unused) {
             condition.severity = Severity::Info;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::overrides::Override;
+
+    #[test]
+    fn a_remedy_advises_only_a_redirect_that_works_and_is_not_in_effect() {
+        let mut overrides = Overrides::default();
+        overrides.set("plain", Override::Redirect(Some("new".into())), 1);
+        overrides.set("forced", Override::ForcedRedirect("new".into()), 1);
+        let remedy = |broker: &str, has_journal: bool| {
+            let mut all = [BrokerUnreachable.about(ConditionParams::of_broker(broker))];
+            drop_applied_remedies(&mut all, &overrides, has_journal);
+            all[0].remedy.clone()
+        };
+        assert!(remedy("other", true).contains("`redirect other NEW_BROKER --force`"));
+        assert!(remedy("plain", true).contains("`redirect plain NEW_BROKER --force`"));
+        assert_eq!(remedy("plain", false), ALREADY_REDIRECTED);
+        assert_eq!(remedy("forced", true), ALREADY_REDIRECTED);
     }
 }

@@ -220,6 +220,11 @@ fn lease_causes(overview: &Overview) -> Vec<Cause> {
     overview.without_lease.iter().filter_map(cause).collect()
 }
 
+/// For a reader who may not redirect, or a broker whose redirect is already forced.
+pub(super) fn remove_force_hint(cause: &mut Cause) {
+    cause.why = cause.why.replace(FORCE_HINT, "");
+}
+
 /// The cause for a topic that is paused or delayed by its rate limit.
 fn override_cause(state: &Topic) -> Option<Cause> {
     let names = [("topic", state.topic.as_str())];

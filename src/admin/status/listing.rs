@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::StatusService;
-use super::diagnosis::{causes, waiting_reason};
+use super::diagnosis::{causes, remove_force_hint, waiting_reason};
 use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
@@ -250,7 +250,9 @@ impl StatusService {
             }
         }
         let Ok(overview) = self.overview().await else { return };
-        let causes = causes(&self.topic_rows(&[], &overview), &overview);
+        let mut causes = causes(&self.topic_rows(&[], &overview), &overview);
+        // Only the status knows who asks, and which redirect is in effect.
+        causes.iter_mut().for_each(remove_force_hint);
         let mut reasons = HashMap::new();
         for message in overdue.into_values().filter(|it| it.state != MessageState::InFlight) {
             let Some(lane) = message.topic.clone().zip(message.broker.clone()) else { continue };

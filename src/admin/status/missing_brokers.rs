@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::diagnosis::{FORCE_HINT, redirect_remedy};
+use super::diagnosis::{FORCE_HINT, redirect_remedy, remove_force_hint};
 use crate::api::status::{Cause, CauseKind};
 use crate::dispatch::renames::MissingBrokers;
 use crate::overrides::{Overrides, default_target, redirect_command, suggest_redirect};
@@ -16,6 +16,10 @@ pub(super) fn add_commands(
 ) {
     for cause in causes {
         let Some(from) = &cause.broker else { continue };
+        if overrides.is_forced(from) {
+            remove_force_hint(cause);
+            continue;
+        }
         if let Some(cluster) = masters.get(from) {
             if cause.kind == CauseKind::BrokerFailing {
                 let to = default_target(from, Some(cluster), masters);
@@ -34,8 +38,14 @@ pub(super) fn add_commands(
         let same_cluster = default_target(from, known.map(|it| &it.cluster), masters);
         let to = redirected.or(successor).or(same_cluster);
         let command = suggest_redirect(from, to, masters);
+        // A plain redirect needs the lease, which only a successor with the journal can grant.
+        let needs_force =
+            cause.kind == CauseKind::NoLease && (redirected.is_some() || successor.is_none());
         let hint = match to {
-            Some(to) if cause.kind == CauseKind::NoLease && redirected.is_some() => {
+            None if needs_force => {
+                format!("if it is lost for good, run {command}, and add --force")
+            }
+            Some(to) if needs_force => {
                 let forced = redirect_command(from, to).switch("--force");
                 format!("if it is lost for good, run `{forced}`")
             }
@@ -45,11 +55,39 @@ pub(super) fn add_commands(
             ),
             _ => format!("if it will not return under this name, run {command}"),
         };
-        // A plain redirect is safe with a journal too: it needs the lease.
         cause.remedy = match to {
-            Some(to) if redirected.is_none() => Some(redirect_remedy(from, to)),
+            Some(to) if redirected.is_none() && !needs_force => Some(redirect_remedy(from, to)),
             _ => None,
         };
         cause.why = format!("{} ({hint})", cause.why.trim_end_matches(FORCE_HINT));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::overrides::Override;
+
+    #[test]
+    fn a_lost_journal_needs_a_forced_redirect_once() {
+        let masters = BTreeMap::from([("b".to_owned(), "cluster".to_owned())]);
+        let why = |overrides: &Overrides| {
+            let mut causes = [Cause {
+                kind: CauseKind::NoLease,
+                broker: Some("a".into()),
+                why: format!("no lease{FORCE_HINT}"),
+                ..Cause::default()
+            }];
+            add_commands(&mut causes, &masters, overrides, &MissingBrokers::new());
+            assert_eq!(causes[0].remedy, None);
+            causes[0].why.clone()
+        };
+        let mut overrides = Overrides::default();
+        assert_eq!(
+            why(&overrides),
+            "no lease (if it is lost for good, run `redirect a b --force`)"
+        );
+        overrides.set("a", Override::ForcedRedirect("b".into()), 1);
+        assert_eq!(why(&overrides), "no lease");
     }
 }

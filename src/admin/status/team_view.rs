@@ -33,9 +33,8 @@ impl StatusService {
         status.overrides.retain(|it| {
             it.kind != OverrideKind::Redirect && scope.contains(it.subject.as_bytes())
         });
-        // The remedy for a broker is a redirect.
-        for cause in status.causes.iter_mut().filter(|it| it.topic.is_none()) {
-            cause.remedy = None;
+        for entry in &mut status.overrides {
+            entry.needs_operator = entry.kind == OverrideKind::Quota;
         }
         Ok(Status {
             pending,

@@ -282,8 +282,9 @@ condition_codes! {
     BrokerUnreachable = "broker-unreachable" {
         severity: Page,
         title: "Broker {broker} is unreachable",
-        remedy: "Start it, or make its brokerIP1 reachable from the proxy. If it will not \
-             return, redirect its messages: `redirect {broker} NEW_BROKER`.",
+        remedy: "Start it, or make its brokerIP1 reachable from the proxy. If it is lost for \
+             good, force a redirect: `redirect {broker} NEW_BROKER --force`. With a journal, that \
+             can duplicate messages and deliver cancelled ones.",
     }
     BrokerFailing = "broker-failing" {
         severity: Page,
@@ -378,7 +379,7 @@ condition_codes! {
         title: "Journal {journal} on broker {broker} cannot be written",
         remedy: "Keep the data directory, and fix the cause. If the broker is lost for \
              good, redirect its messages without a lease: `redirect {broker} NEW_BROKER \
-             --force`.",
+             --force`. That can duplicate messages and deliver cancelled ones.",
     }
     JournalStandbyBlocked = "journal-standby-blocked" {
         severity: Ticket,

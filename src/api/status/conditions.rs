@@ -1,6 +1,8 @@
 //! A condition is one thing that is wrong with a proxy. `status`, the console, `/ready`, the metrics
 //! and the alerts all report the same list of them.
 
+use std::collections::{HashMap, HashSet};
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -165,8 +167,35 @@ impl Condition {
     }
 }
 
+/// A fault of a topic explains its effects at every proxy, even if only one has noticed it.
+fn share_topic_causes(conditions: &mut [Condition]) {
+    let of_topics = || conditions.iter().filter(|it| it.params.topic.is_some());
+    let ids: HashSet<&String> = of_topics().map(|it| &it.id).collect();
+    let mut causes: HashMap<String, String> = HashMap::new();
+    for effect in of_topics() {
+        if let Some(cause) = effect.caused_by.as_ref().filter(|it| ids.contains(it)) {
+            causes.insert(effect.id.clone(), cause.clone());
+        }
+    }
+    let mut inherited: Vec<(&String, Severity)> = Vec::new();
+    for effect in &mut *conditions {
+        let first = causes.get(effect.caused_by.as_ref().unwrap_or(&effect.id));
+        let chain = std::iter::successors(first, |id| causes.get(id.as_str()));
+        if let Some(root) = chain.take(causes.len()).last() {
+            effect.caused_by = Some(root.clone());
+            inherited.push((root, effect.severity));
+        }
+    }
+    for (root, severity) in inherited {
+        for cause in conditions.iter_mut().filter(|it| it.id == *root) {
+            cause.severity = cause.severity.min(severity);
+        }
+    }
+}
+
 /// Joins equal conditions with equal causes. Sorts causes before effects, and then by severity.
 pub(crate) fn consolidate(conditions: &mut Vec<Condition>) {
+    share_topic_causes(conditions);
     conditions.sort_by(|a, b| (&a.id, &a.caused_by).cmp(&(&b.id, &b.caused_by)));
     conditions.dedup_by(|later, first| {
         let is_same = later.id == first.id && later.caused_by == first.caused_by;
@@ -241,6 +270,21 @@ mod tests {
         let later: Condition = serde_json::from_str(&json.replace("damage", "new")).unwrap();
         assert_eq!(later.code, ConditionCode::Other);
         assert_eq!(later.title, "Corrupt records were found on disk");
+    }
+
+    #[test]
+    fn a_quota_is_one_problem_if_only_one_proxy_has_rejected_a_send() {
+        let params = ConditionParams { topic: Some("Orders".into()), ..ConditionParams::default() };
+        let rejected = ConditionCode::QuotaExceeded.about(params.clone());
+        let full = ConditionCode::TopicQuota.about(params);
+        let effect = Condition { caused_by: Some(rejected.id.clone()), ..full.clone() };
+        let mut all = vec![full, rejected, effect];
+        consolidate(&mut all);
+        let rows = Vec::from_iter(all.iter().map(|it| (it.code, it.caused_by.is_some())));
+        assert_eq!(
+            rows,
+            [(ConditionCode::QuotaExceeded, false), (ConditionCode::TopicQuota, true)]
+        );
     }
 
     #[test]

@@ -38,6 +38,9 @@ pub(crate) struct ActiveOverride {
     /// The target broker of a redirect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) to: Option<String>,
+    /// Only for a team: it must ask the operator to remove this override.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) needs_operator: bool,
     /// Proxies that lack this override.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) missing_at: Vec<String>,

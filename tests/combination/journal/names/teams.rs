@@ -185,6 +185,7 @@ fn check_changes(test: &Test, own: &Holdings, other: &Holdings) {
     team("PUT quotas?topic=Orders", r#"{"maxPending": 6}"#, 403);
     team("PUT quotas?topic=Orders", r#"{"maxPending": 1}"#, 200);
     team("DELETE quotas?topic=Orders", "", 403);
+    assert!(team("GET status", "", 200).to_string().contains(r#""needsOperator":true"#));
     let undo = |of: &Holdings| team(&format!("POST undo?id={}", of.undo_id), "", 200);
     assert_eq!(undo(own)["rejected"], 1, "beyond the quota");
     test.call_as(FULL_TOKEN, "DELETE quotas?topic=Orders", "", 200);

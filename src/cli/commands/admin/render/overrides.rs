@@ -5,6 +5,7 @@ use super::{Text, cell, json_name, named, nonzero, series_pause};
 use crate::api::series::SeriesPause;
 use crate::api::status::{ActiveOverride, OverrideKind};
 use crate::util::shell::ShellCommand;
+use crate::util::text::plural;
 
 const MAX_ROWS: usize = 50;
 
@@ -39,13 +40,16 @@ fn details(entry: &ActiveOverride) -> Option<String> {
         OverrideKind::Pause => topic_pause(entry.pause.as_ref()?),
         OverrideKind::SeriesPause => entry.pause.as_ref().map(series_pause),
         OverrideKind::RateLimit => Some(format!("{} per second and proxy", entry.limit?)),
-        OverrideKind::Quota => Some(format!("{} messages per proxy", entry.limit?)),
+        OverrideKind::Quota => Some(format!("{} per proxy", plural(entry.limit?, "message"))),
         OverrideKind::Redirect => named("to", entry.to.as_ref()),
         OverrideKind::Other => None,
     }
 }
 
 fn removal(entry: &ActiveOverride) -> Option<ShellCommand> {
+    if entry.needs_operator {
+        return None;
+    }
     let for_topic = |name: &'static str| ShellCommand::new(name).topic(&entry.subject);
     match entry.kind {
         OverrideKind::Pause => Some(for_topic("resume")),
@@ -56,5 +60,23 @@ fn removal(entry: &ActiveOverride) -> Option<ShellCommand> {
             Some(ShellCommand::new("redirect").argument(&entry.subject).argument("off"))
         }
         OverrideKind::Other => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_team_sees_its_quota_without_a_command_that_it_may_not_run() {
+        let quota = ActiveOverride {
+            kind: OverrideKind::Quota,
+            subject: "Orders".into(),
+            limit: Some(1),
+            ..ActiveOverride::default()
+        };
+        assert_eq!(details(&quota).as_deref(), Some("1 message per proxy"));
+        assert!(removal(&quota).is_some());
+        assert!(removal(&ActiveOverride { needs_operator: true, ..quota }).is_none());
     }
 }
