@@ -89,6 +89,17 @@ impl KeySearch<'_> {
     }
 }
 
+/// Whether a broker's index has a message with this unique key in the topic.
+pub(super) async fn is_in_topic(
+    queries: &ConsumerQueries,
+    topic: &str,
+    key: &str,
+    likeliest_broker: &str,
+) -> Answer<bool> {
+    let search = KeySearch { queries, topic, key, since: None };
+    Ok(search.anywhere(likeliest_broker).await?.is_some())
+}
+
 pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> DeliveryReport {
     let location = locate(queries, delivery).await;
     let mut report = DeliveryReport {

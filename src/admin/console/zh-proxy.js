@@ -25,6 +25,7 @@ export const zhProxy = {
   "this is the outcome of {id}, a copy from a retried send": "这是 {id} 的结果，它是重试发送产生的副本",
   "it was delivered at {at}": "它已于 {at} 投递",
   "too late": "为时已晚",
+  "a retry matches, but its original topic is unknown": "有一条消费重试匹配，但无法确定它的原主题",
   "other copies cancelled: {count}": "已取消的其他副本：{count}",
   "previewed messages that were delivered or cancelled since: {count}": "预览之后已投递或已取消的消息：{count}",
   "messages have moved between proxies meanwhile, so some may have been missed":

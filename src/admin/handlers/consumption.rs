@@ -24,6 +24,8 @@ use crate::remoting::send::is_retry_topic;
 use crate::upstream::consumer_queries::ConsumerQueries;
 
 const MAX_ID_BYTES: usize = 1_024;
+pub(super) const BUSY: &str =
+    "this proxy is asking the brokers about other messages; retry in a few seconds";
 
 pub(crate) async fn show(State(api): Api, call: ApiCall) -> Reply<Consumption> {
     let ConsumptionQuery { id } = call.query()?;
@@ -50,9 +52,7 @@ pub(super) async fn ask_brokers(
         return Ok(None);
     }
     let Ok(_permit) = api.consumer_lookups.try_acquire() else {
-        return Err(Problem::unavailable(
-            "this proxy is asking the brokers about other messages; retry in a few seconds",
-        ));
+        return Err(Problem::unavailable(BUSY));
     };
     let more = deliveries.len() > MAX_RUNS;
     deliveries.truncate(MAX_RUNS);

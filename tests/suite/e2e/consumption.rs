@@ -255,6 +255,8 @@ async fn a_message_that_has_failed_all_its_retries_is_a_dead_letter_by_key_and_b
         ];
         call(&proxy, Command::request(request::SEND_BACK, &fields, bytes(""))).await;
         assert!(conclusion(&proxy, "K").contains("FAILED at least once (pay)"));
+        let in_topic = proxy.run(&["find", "notice-7", "--topic", TOPIC]);
+        assert!(in_topic.succeeded() && in_topic.stdout.contains("FAILED"), "{in_topic:?}");
         let waiting = get(&proxy, "timers?state=pending", None).json();
         let id = waiting["messages"][0]["id"].as_str().unwrap();
         assert!(proxy.run(&["reschedule", id, "--due", "0s"]).succeeded());
@@ -266,8 +268,13 @@ async fn a_message_that_has_failed_all_its_retries_is_a_dead_letter_by_key_and_b
     for text in ["notice-7", "K"] {
         let line = conclusion(&proxy, text);
         assert!(line.contains("; consumers: DEAD LETTER (pay)"), "{text}: {line}");
+        let in_topic = proxy.run(&["find", text, "--topic", TOPIC]);
+        assert!(in_topic.succeeded(), "{in_topic:?}");
+        assert_eq!(in_topic.stdout.lines().next(), Some(line.as_str()));
     }
-    let elsewhere = proxy.run(&["find", "notice-7", "--topic", TOPIC]).stdout;
+    broker.add_topic("Bills");
+    let elsewhere = proxy.run(&["find", "notice-7", "--topic", "Bills"]).stdout;
+    assert!(elsewhere.starts_with("not found"), "{elsewhere}");
     assert!(elsewhere.contains("exact matches in other topics: %RETRY%pay"), "{elsewhere}");
 }
 

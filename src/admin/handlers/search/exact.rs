@@ -1,6 +1,6 @@
 //! Looks a text up as an id, and otherwise as a whole key and as a whole name.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -8,17 +8,21 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 
 use super::read_json;
+use crate::admin::consumption::is_in_topic;
 use crate::admin::handlers::extract::ApiCall;
 use crate::admin::handlers::overrides::unknown_topic;
 use crate::admin::handlers::{AdminServices, consumption, messages};
 use crate::api::client::Request;
-use crate::api::messages::{KeyQuery, Messages, NameQuery};
+use crate::api::messages::{KeyQuery, Message, Messages, NameQuery};
 use crate::api::problem::Problem;
 use crate::api::search::{Conclusion, FindQuery, FindResult, Searched};
 use crate::api::{Merge, Merged, path};
+use crate::intercept::hold::RETRY_KEY_INFIX;
 use crate::intercept::schedule::check_name;
 use crate::peers::Extent;
 use crate::remoting::recall_handle::RecallHandle;
+use crate::remoting::send::is_retry_topic;
+use crate::upstream::consumer_queries::ConsumerQueries;
 
 /// The length of a short id. Full ids and the unique keys of clients are longer.
 const MIN_ID_DIGITS: usize = 16;
@@ -37,6 +41,11 @@ pub(super) async fn look_up(
         && looks_like_id(&query.text)
         && call.check_is_not_application("search without a topic").is_err();
     let (mut all, mut failures) = combine(readings(api, call, query, is_only_id).await);
+    if let Err(problem) = Box::pin(add_retries(api, call, query, &mut all.body.found)).await
+        && all.body.found.messages.is_empty()
+    {
+        all.add_problem("", &problem);
+    }
     let exact = !all.body.found.messages.is_empty();
     let mut searched = if is_only_id { Searched::Ids } else { Searched::Whole };
     if exact {
@@ -144,6 +153,70 @@ fn combine(lookups: Vec<Lookup>) -> (Merged<FindResult>, Vec<Problem>) {
         }
     }
     (all, failures)
+}
+
+/// Adds the retries of the topic's messages that `found` lacks, such as those sent without a delay.
+/// The history does not have a retry's original topic, so the brokers are asked.
+async fn add_retries(
+    api: &Arc<AdminServices>,
+    call: &ApiCall,
+    query: &FindQuery,
+    found: &mut Messages,
+) -> Result<(), Problem> {
+    let Some(topic) = query.topic.as_deref() else { return Ok(()) };
+    if !api.status.settings.retry_delays.is_enabled()
+        || is_retry_topic(topic.as_bytes())
+        || call.check_topic(topic).is_err()
+    {
+        return Ok(());
+    }
+    // The lookup in the topic has reported a silent peer already.
+    let mut call = call.clone();
+    call.peers.skip_suspects();
+    let anywhere = FindQuery { topic: None, ..query.clone() };
+    let mut retries = combine(readings(api, &call, &anywhere, false).await).0.body.found;
+    let mut originals = BTreeMap::new();
+    for retry in &retries.messages {
+        if let Some(key) = original_key(retry)
+            && !found.messages.iter().any(|it| it.unique_key.as_deref() == Some(key))
+        {
+            originals.insert(key.to_owned(), retry.broker.clone().unwrap_or_default());
+        }
+    }
+    if originals.is_empty() {
+        return Ok(());
+    }
+    let Ok(_permit) = api.consumer_lookups.try_acquire() else {
+        return Err(Problem::unavailable(consumption::BUSY));
+    };
+    let queries =
+        ConsumerQueries::new(Arc::clone(&api.status.broker_registry), api.timers.now_ms());
+    let mut lookups = Vec::new();
+    for (key, broker) in &originals {
+        lookups.push(is_in_topic(&queries, topic, key, broker));
+    }
+    let answers = join_all(lookups).await;
+    let (mut keys, mut result) = (BTreeSet::<&str>::new(), Ok(()));
+    for (key, answer) in originals.keys().zip(answers) {
+        match answer {
+            Ok(is_original) => keys.extend(is_original.then_some(key.as_str())),
+            Err(why) => {
+                let cause = format!("a retry matches, but its original topic is unknown: {why}");
+                result = Err(Problem::unavailable(cause));
+            }
+        }
+    }
+    retries.messages.retain(|it| original_key(it).is_some_and(|key| keys.contains(key)));
+    if !retries.messages.is_empty() {
+        found.merge(retries);
+    }
+    result
+}
+
+/// The unique key of the message that has failed. `None` unless this is a retry.
+fn original_key(message: &Message) -> Option<&str> {
+    let (key, _) = message.unique_key.as_deref()?.rsplit_once(RETRY_KEY_INFIX)?;
+    is_retry_topic(message.topic.as_deref()?.as_bytes()).then_some(key)
 }
 
 /// Only a hint, so a failure adds none. That includes the refusal of an application token.
