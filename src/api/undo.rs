@@ -25,6 +25,12 @@ pub(crate) fn format_backup_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
+/// The id in the name of a saved file, `cancelled/{time}-{id}-{step}.jsonl`.
+pub(crate) fn backup_id_of(file: &str) -> Option<&str> {
+    let id = file.split_once(".jsonl")?.0.rsplit('-').nth(1)?;
+    (id.len() == 16 && u64::from_str_radix(id, 16).is_ok()).then_some(id)
+}
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]

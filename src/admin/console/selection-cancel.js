@@ -125,6 +125,15 @@ function backupList(files) {
   ];
 }
 
+/** A peer may have saved its files under another id. @param {string | undefined} undo @param {Set<string>} files */
+function undoLines(undo, files) {
+  if (!undo) return [];
+  const saved = [...files].flatMap((it) => /-([0-9a-f]{16})-\d+\.jsonl/.exec(it)?.[1] ?? []);
+  const ids = [...new Set([undo, ...saved])];
+  const warning = ids.length > 1 && notice("warning", t("The backup has several ids. Undo each of them."));
+  return [warning, ...ids.map((id) => undoLine(id))];
+}
+
 /** @param {Tally} tally @param {Confirmed} confirmed @param {Child} repeatButton */
 function report(tally, { expected, ...confirmed }, repeatButton) {
   const undo = tally.undo ?? (tally.isUncertain ? confirmed.undo : undefined);
@@ -149,7 +158,7 @@ function report(tally, { expected, ...confirmed }, repeatButton) {
     repeatButton,
     total > shown && dim(t("Showing {shown} of {total}.", { shown, total })),
     shown > 0 && table(columns, tally.others),
-    undo && undoLine(undo),
+    ...undoLines(undo, tally.files),
     ...backupList(tally.files),
   );
 }

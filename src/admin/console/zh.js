@@ -316,6 +316,7 @@ export const zh = {
   "No proxy has the backup of this cancel.": "所有定时代理上都没有这次取消的备份。",
   "Without the backups of {proxies}.": "不含 {proxies} 的备份。",
   "The undo is not complete. Repeat it, which creates no duplicates.": "撤销尚未完成。请重试，重试不会产生重复消息。",
+  "The backup has several ids. Undo each of them.": "这份备份有多个 ID，请逐个撤销。",
   "Undo with:": "撤销命令：",
   "Matches that have replaced an earlier message: {count}. The cancel leaves their names without any message.":
     "匹配项中有 {count} 条替换过更早的消息。取消后，这些名称下将没有任何消息。",

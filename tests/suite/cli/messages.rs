@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -202,6 +203,28 @@ fn a_repeated_command_sends_only_the_rejected_lines() {
     host.expect("send --from saved", 0, "1 sent");
     let sends = host.broker.requests_of(SEND_MESSAGE);
     assert_eq!(Vec::from_iter(sends.iter().map(|it| text(&it.request.body))), ["1", "2", "3", "2"]);
+}
+
+#[test]
+fn an_interrupted_bulk_change_says_how_to_go_on() {
+    let host = Host::new();
+    for (change, advice) in [
+        ("cancel", "without --confirm. To restore them, run `rocketmq-timer-proxy undo "),
+        ("reschedule --by 1h", "repeat it with the same token"),
+    ] {
+        let silent = host.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let admin = silent.local_addr().unwrap();
+        let line = format!("{change} --all --topic Orders --confirm token --admin {admin}");
+        let child = host.command(&line).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let child = child.unwrap();
+        let accept = async { tokio::time::timeout(Duration::from_secs(30), silent.accept()).await };
+        let _connection = host.runtime.block_on(accept).unwrap().unwrap();
+        kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+        let output = child.wait_with_output().unwrap();
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(stderr.contains("interrupted") && stderr.contains(advice), "{stderr}");
+    }
 }
 
 #[test]

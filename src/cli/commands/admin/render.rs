@@ -6,6 +6,7 @@ mod journal;
 mod overrides;
 mod status;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use hyper::Method;
@@ -19,6 +20,7 @@ use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::series::{DescribedRun, SeriesPause, SeriesPauseSet, first_names};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
+use crate::api::undo::backup_id_of;
 use crate::cli::text::{Text, truncated};
 use crate::config::times::rfc3339;
 use crate::config::units::Millis;
@@ -89,6 +91,19 @@ fn rule(series: &Series) -> String {
     let until = named("until", series.until.clone().map(Text::date));
     let parts = [cell(&series.repeat), named("in", series.zone.as_ref()), until];
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
+}
+
+/// An undo restores only the files with its id, and a peer may have saved its own under another.
+pub(super) fn further_undo_ids(text: &mut Text, undo: Option<&str>, saved: &str) {
+    let Some(undo) = undo else { return };
+    let ids = BTreeSet::from_iter(saved.split_terminator(", ").map(backup_id_of));
+    for id in ids.into_iter().filter(|id| *id != Some(undo)) {
+        let remedy = match id {
+            Some(id) => format!("rocketmq-timer-proxy undo {id}"),
+            None => "import each at its proxy".to_owned(),
+        };
+        text.field("and for the other files", remedy);
+    }
 }
 
 fn series_pause(SeriesPause { until, reason, by, skip }: &SeriesPause) -> String {
@@ -260,6 +275,7 @@ impl Render for Changed {
             "undo with",
             self.undo.as_ref().map(|id| format!("rocketmq-timer-proxy undo {id}")),
         );
+        further_undo_ids(text, self.undo.as_deref(), self.saved.as_deref().unwrap_or_default());
         text.optional("warning", self.warning.as_ref());
         match (self.more, self.by) {
             (Some(true), MatchedBy::Filter) => {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::connection::{AdminOptions, is_response_lost};
-use super::render::Render;
+use super::render::{Render, further_undo_ids};
 use super::{Exit, as_flags, print, report, series_findings};
 use crate::api::changes::{Changed, Outcome, Results};
 use crate::api::client::{Request, Response};
@@ -23,6 +23,7 @@ use crate::api::selection::{
 use crate::api::series::first_names;
 use crate::api::undo::{backup_id, format_backup_id};
 use crate::api::{Merged, path};
+use crate::app::Signals;
 use crate::cli::text::Text;
 use crate::clock::since_boot;
 
@@ -104,14 +105,37 @@ impl SelectionCommand {
     }
 
     pub(super) async fn run(&self, proxy: &AdminOptions) -> anyhow::Result<Exit> {
+        let steps = Box::pin(self.run_steps(proxy));
+        let Some(advice) = self.advice_if_unfinished() else { return steps.await };
+        let mut signals = Signals::listen()?;
+        tokio::select! {
+            biased;
+            result = steps => result,
+            _ = signals.stop_requested() => Err(anyhow::anyhow!("interrupted. {advice}")),
+        }
+    }
+
+    /// How to go on after a step without a response. `None` unless this is a change.
+    fn advice_if_unfinished(&self) -> Option<String> {
+        let (change, backup) = match self {
+            Self::List(..) | Self::Preview(..) => return None,
+            Self::Cancel(_, query) => (&CANCEL, backup_id(&query.confirm, query.no_backup)),
+            Self::Reschedule(..) => (&RESCHEDULE, None),
+        };
+        let undo = backup
+            .map(format_backup_id)
+            .map(|id| format!(". To restore them, run `rocketmq-timer-proxy undo {id}`"));
+        let (verb, remedy, undo) = (change.verb, change.remedy, undo.unwrap_or_default());
+        Some(format!("Messages may have been {verb}; to finish, {remedy}{undo}"))
+    }
+
+    async fn run_steps(&self, proxy: &AdminOptions) -> anyhow::Result<Exit> {
         let result = match self {
             Self::List(selection, query) => list(Steps::new(proxy, selection), query).await,
             Self::Preview(selection, query) => preview(Steps::new(proxy, selection), query).await,
             Self::Cancel(selection, query) => {
-                let backup = backup_id(&query.confirm, query.no_backup);
                 let query = |cursor| CancelSelectionQuery { cursor, ..query.clone() };
-                let result = confirm(Steps::new(proxy, selection), &CANCEL, query, None).await;
-                result.map_err(|err| explain_lost_response(err, &CANCEL, backup))
+                confirm(Steps::new(proxy, selection), &CANCEL, query, None).await
             }
             Self::Reschedule(selection, query) => {
                 let rest = SearchQuery {
@@ -122,14 +146,15 @@ impl SelectionCommand {
                     ..SearchQuery::default()
                 };
                 let query = |cursor| RescheduleSelectionQuery { cursor, ..query.clone() };
-                let steps = Steps::new(proxy, selection);
-                let result = confirm(steps, &RESCHEDULE, query, Some(rest)).await;
-                result.map_err(|err| explain_lost_response(err, &RESCHEDULE, None))
+                confirm(Steps::new(proxy, selection), &RESCHEDULE, query, Some(rest)).await
             }
         };
         let problem = match result {
             Ok(exit) => return Ok(exit),
-            Err(err) => err.downcast::<Problem>()?,
+            Err(err) => match self.advice_if_unfinished() {
+                Some(advice) if is_response_lost(&err) => anyhow::bail!("{err:#}. {advice}"),
+                _ => err.downcast::<Problem>()?,
+            },
         };
         let json = serde_json::to_value(&problem)?;
         let exit = report(problem, proxy.json);
@@ -312,6 +337,7 @@ async fn confirm<Q: Serialize>(
     let mut exit = shown.body.exit(&change.method, shown.is_partial());
     let mut text = Text::default();
     shown.body.render(&mut text);
+    further_undo_ids(&mut text, shown.body.undo.as_deref(), &saved.join(", "));
     let counts = BTreeMap::from_iter(counts.into_iter().map(|(it, count)| (it.as_str(), count)));
     let outcomes = Vec::from_iter(counts.iter().map(|(name, count)| format!("{count} {name}")));
     text.field("outcomes", outcomes.join(", "));
@@ -340,22 +366,6 @@ async fn confirm<Q: Serialize>(
     }
     print(steps.proxy, &text.0, &json)?;
     Ok(exit)
-}
-
-/// Says how to go on if the first step of a change has lost its response.
-fn explain_lost_response(
-    err: anyhow::Error,
-    change: &Change,
-    backup: Option<u64>,
-) -> anyhow::Error {
-    if !is_response_lost(&err) {
-        return err;
-    }
-    let undo = backup
-        .map(format_backup_id)
-        .map(|id| format!(". To restore them, run `rocketmq-timer-proxy undo {id}`"));
-    let (verb, remedy, undo) = (change.verb, change.remedy, undo.unwrap_or_default());
-    anyhow::anyhow!("{err:#}. Messages may have been {verb}; to finish, {remedy}{undo}")
 }
 
 /// The proxy's refusal, or the reason why there is no response.
@@ -389,6 +399,23 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_backup_under_another_id_gets_its_own_undo() {
+        let (own, other) = (format_backup_id(1), format_backup_id(2));
+        let file = |id: &str, step: u32| {
+            format!("cancelled/2027-01-10T09-02-01.111Z-{id}-{step}.jsonl (my-peer:1)")
+        };
+        let saved = [file(&own, 0), file(&other, 0), file(&other, 500)].join(", ");
+        let mut text = Text::default();
+        further_undo_ids(&mut text, Some(&own), &saved);
+        assert_eq!(text.0, format!("and for the other files: rocketmq-timer-proxy undo {other}\n"));
+        let mut text = Text::default();
+        for saved in ["", "cancelled/2027-01-10T09-02-01.111Z-00000000000000ab.jsonl"] {
+            further_undo_ids(&mut text, Some(&own), saved);
+        }
+        assert_eq!(text.0, "and for the other files: import each at its proxy\n");
+    }
+
     #[tokio::test]
     async fn a_cancel_whose_response_is_lost_names_its_backup() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -402,7 +429,7 @@ mod tests {
         let query = CancelSelectionQuery { confirm: "token".into(), cursor: None, no_backup: None };
         let cancel = SelectionCommand::Cancel(SelectionQuery::default(), query);
 
-        let lost = Box::pin(cancel.run(&proxy)).await.unwrap_err().to_string();
+        let lost = Box::pin(cancel.run_steps(&proxy)).await.unwrap_err().to_string();
 
         let id = format_backup_id(backup_id("token", None).unwrap());
         for part in ["may have been cancelled", CANCEL.remedy, id.as_str()] {
