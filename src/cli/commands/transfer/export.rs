@@ -19,7 +19,7 @@ use crate::api::client::Request;
 use crate::api::path;
 use crate::api::problem::Problem;
 use crate::api::selection::SelectionQuery;
-use crate::api::status::{ConditionCode, Status};
+use crate::api::status::{Condition, ConditionCode, Status};
 use crate::app::Signals;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::export_trailer::ExportTrailer;
@@ -123,7 +123,7 @@ pub(super) async fn run(proxy: &AdminOptions, args: ExportArgs) -> anyhow::Resul
     if let Some(peers) = pages.excluded {
         note!("the export has only this proxy's messages, not those of its peers: {peers}");
     }
-    note_series_pauses(proxy).await;
+    note_series_pauses(proxy, pages.position.topic()).await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -174,10 +174,15 @@ fn is_temporary(err: &anyhow::Error) -> bool {
     err.downcast_ref::<Problem>().is_none_or(|it| statuses.contains(&it.status()))
 }
 
-async fn note_series_pauses(proxy: &AdminOptions) {
+fn is_series_pause_in(condition: &Condition, topic: Option<&str>) -> bool {
+    condition.code == ConditionCode::SeriesPaused
+        && (topic.is_none() || condition.params.topic.as_deref() == topic)
+}
+
+async fn note_series_pauses(proxy: &AdminOptions, topic: Option<&str>) {
     let status = proxy.send(Request::get(path::STATUS)).await;
     if let Ok(status) = status.and_then(|it| Ok(it.json::<Status>()?))
-        && status.conditions.iter().any(|it| it.code == ConditionCode::SeriesPaused)
+        && status.conditions.iter().any(|it| is_series_pause_in(it, topic))
     {
         note!(
             "the export lacks the pauses of series, which `status` lists; set them before an import"
@@ -188,6 +193,15 @@ async fn note_series_pauses(proxy: &AdminOptions) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::status::ConditionParams;
+
+    #[test]
+    fn only_the_series_pauses_of_the_exported_topics_count() {
+        let params = ConditionParams { topic: Some("Jobs".into()), ..ConditionParams::default() };
+        let paused = ConditionCode::SeriesPaused.about(params);
+        let counts = [None, Some("Jobs"), Some("Orders")].map(|it| is_series_pause_in(&paused, it));
+        assert_eq!(counts, [true, true, false]);
+    }
 
     #[test]
     fn a_token_continues_only_the_file_that_it_was_printed_for() {

@@ -44,6 +44,10 @@ impl ExportPosition {
         Self { coverage, selection, next: NextPage::First, loss: None }
     }
 
+    pub(super) fn topic(&self) -> Option<&str> {
+        self.selection.topic.as_deref()
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         self.next != NextPage::First
     }
