@@ -46,18 +46,18 @@ impl NewPause {
     }
 }
 
-/// Ends with the later of the two, in either order of arrival. Only a skip replaces a skip.
+/// Has the end, author and reason of the one that ends later, in either order of arrival. Only a skip
+/// replaces a skip.
 fn combine(earlier: &Pause, new: Pause, now_ms: EpochMs) -> Pause {
-    let until_ms = earlier.until_ms.max(new.until_ms);
     let has_new_reason = !new.reason.is_empty() && new.reason != earlier.reason;
     let is_repeat = earlier.until_ms == new.until_ms && !has_new_reason;
+    let keeps_end = earlier.until_ms > new.until_ms || is_repeat;
     match (earlier.is_skip(), new.is_skip()) {
         (true, true) if is_repeat => earlier.clone(),
-        (true, true) => new,
-        (true, false) => Pause { until_ms, ..new },
-        (false, _) if earlier.until_ms > new.until_ms || is_repeat => earlier.clone(),
-        (false, true) if earlier.until_ms >= now_ms => Pause { until_ms, ..earlier.clone() },
-        (false, _) => new,
+        (true, false) if keeps_end => Pause { since_ms: new.since_ms, ..earlier.clone() },
+        (false, _) if keeps_end => earlier.clone(),
+        (false, true) if earlier.until_ms >= now_ms => Pause { since_ms: earlier.since_ms, ..new },
+        _ => new,
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     fn two_requests_give_the_same_pause_in_either_order() {
         let (short, long, skip) = (pause(1, 20, "ann"), pause(2, 90, "bob"), pause(50, 50, "eve"));
         for (one, other, expected) in
-            [(&short, &long, &long), (&skip, &long, &long), (&short, &skip, &pause(1, 50, "ann"))]
+            [(&short, &long, &long), (&skip, &long, &long), (&short, &skip, &pause(1, 50, "eve"))]
         {
             assert_eq!(after([one, other], false), *expected);
             assert_eq!(after([other, one], false), *expected);
@@ -99,6 +99,8 @@ mod tests {
         let reworded = Pause { reason: "repair".into(), ..pause(2, 90, "bob") };
         assert_eq!(after([&first, &reworded], false), reworded);
         let skip = pause(50, 50, "eve");
+        // A peer gets a short pause with the end of the skip.
+        assert_eq!(after([&skip, &pause(1, 50, "ann")], false), pause(1, 50, "eve"));
         assert_eq!(after([&pause(1, 5, "ann"), &skip], false), skip);
         assert_eq!(after([&pause(70, 70, "ann"), &skip], false), skip);
     }
