@@ -209,7 +209,7 @@ fn a_repeated_command_sends_only_the_rejected_lines() {
 fn an_interrupted_bulk_change_says_how_to_go_on() {
     let host = Host::new();
     for (change, advice) in [
-        ("cancel", "without --confirm. To restore them, run `rocketmq-timer-proxy undo "),
+        ("cancel", "without --confirm. To restore them, run"),
         ("reschedule --by 1h", "repeat it with the same token"),
     ] {
         let silent = host.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -224,6 +224,9 @@ fn an_interrupted_bulk_change_says_how_to_go_on() {
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.contains("interrupted") && stderr.contains(advice), "{stderr}");
+        let has_undo =
+            stderr.contains("-proxy undo ") && stderr.contains(&format!("--admin {admin}`"));
+        assert_eq!(has_undo, change == "cancel", "{stderr}");
     }
 }
 

@@ -12,6 +12,7 @@ use std::fmt::Display;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
+use self::invocation::Invocation;
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{Finding, FindingKind, MatchedBy, Message, Messages, Series};
@@ -93,13 +94,17 @@ fn rule(series: &Series) -> String {
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
 }
 
+pub(super) fn undo_command(id: &str) -> String {
+    Invocation::current().complete(&ShellCommand::new("undo").argument(id).to_string())
+}
+
 /// An undo restores only the files with its id, and a peer may have saved its own under another.
 pub(super) fn further_undo_ids(text: &mut Text, undo: Option<&str>, saved: &str) {
     let Some(undo) = undo else { return };
     let ids = BTreeSet::from_iter(saved.split_terminator(", ").map(backup_id_of));
     for id in ids.into_iter().filter(|id| *id != Some(undo)) {
         let remedy = match id {
-            Some(id) => format!("rocketmq-timer-proxy undo {id}"),
+            Some(id) => undo_command(id),
             None => "import each at its proxy".to_owned(),
         };
         text.field("and for the other files", remedy);
@@ -271,10 +276,7 @@ impl Render for Changed {
         }
         text.optional("due", self.due.as_ref().map(Text::date));
         text.optional("saved", self.saved.as_ref());
-        text.optional(
-            "undo with",
-            self.undo.as_ref().map(|id| format!("rocketmq-timer-proxy undo {id}")),
-        );
+        text.optional("undo with", self.undo.as_deref().map(undo_command));
         further_undo_ids(text, self.undo.as_deref(), self.saved.as_deref().unwrap_or_default());
         text.optional("warning", self.warning.as_ref());
         match (self.more, self.by) {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::connection::{AdminOptions, is_response_lost};
-use super::render::{Render, further_undo_ids};
+use super::render::{Render, further_undo_ids, undo_command};
 use super::{Exit, as_flags, print, report, series_findings};
 use crate::api::changes::{Changed, Outcome, Results};
 use crate::api::client::{Request, Response};
@@ -123,8 +123,8 @@ impl SelectionCommand {
             Self::Reschedule(..) => (&RESCHEDULE, None),
         };
         let undo = backup
-            .map(format_backup_id)
-            .map(|id| format!(". To restore them, run `rocketmq-timer-proxy undo {id}`"));
+            .map(|id| undo_command(&format_backup_id(id)))
+            .map(|command| format!(". To restore them, run `{command}`"));
         let (verb, remedy, undo) = (change.verb, change.remedy, undo.unwrap_or_default());
         Some(format!("Messages may have been {verb}; to finish, {remedy}{undo}"))
     }
@@ -408,7 +408,7 @@ mod tests {
         let saved = [file(&own, 0), file(&other, 0), file(&other, 500)].join(", ");
         let mut text = Text::default();
         further_undo_ids(&mut text, Some(&own), &saved);
-        assert_eq!(text.0, format!("and for the other files: rocketmq-timer-proxy undo {other}\n"));
+        assert_eq!(text.0, format!("and for the other files: {}\n", undo_command(&other)));
         let mut text = Text::default();
         for saved in ["", "cancelled/2027-01-10T09-02-01.111Z-00000000000000ab.jsonl"] {
             further_undo_ids(&mut text, Some(&own), saved);

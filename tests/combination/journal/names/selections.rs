@@ -78,9 +78,9 @@ fn a_cancel_counts_the_replacing_messages_and_has_one_backup_id_for_the_group() 
         command.extend(["--confirm", token.trim_end()]);
         let [id, repeated] = [A, B].map(|at| {
             let printed = test.expect_exit(at, &command, 0);
-            let mut lines = printed.lines();
-            let id = lines.find_map(|it| it.strip_prefix("undo with: rocketmq-timer-proxy undo "));
-            id.expect(&printed).to_owned()
+            let undo = printed.lines().find_map(|it| it.strip_prefix("undo with: "));
+            let (_, arguments) = undo.and_then(|it| it.split_once("-proxy undo ")).expect(&printed);
+            arguments.split(' ').next().unwrap().to_owned()
         });
         assert_eq!(id, repeated);
         for at in [A, B] {
