@@ -73,7 +73,7 @@ pub(super) fn visible(condition: Condition, scope: &TopicScope) -> Option<Condit
         return None;
     }
     match condition.code {
-        Code::TopicQuota | Code::QuotaExceeded => {
+        Code::TopicQuota | Code::QuotaExceeded if condition.params.topic.is_some() => {
             Some(Condition { remedy: ASK_FOR_QUOTA.into(), ..condition })
         }
         _ if condition.params.topic.is_some() => Some(condition),
