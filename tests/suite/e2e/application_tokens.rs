@@ -93,7 +93,7 @@ async fn every_other_request_is_forbidden() {
     allowed.sort_unstable();
     let expected = "cancelList cancelMessage cancelMessages changeCopies findMessage getAccess \
         getConsumption getOpenApi listMessages rescheduleMessage rescheduleMessageByPost \
-        rescheduleMessages rescheduleMessagesByPost runCancelSteps";
+        rescheduleMessages rescheduleMessagesByPost runCancelSteps search";
     assert_eq!(allowed.join(" "), expected);
     for request in [
         "GET /api/v1/export",

@@ -10,10 +10,11 @@ const FILE_LINES: usize = 700;
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("task", &[]),
     ("domain", &[]),
-    ("clock disk metrics shutdown", &["task"]),
+    ("clock disk shutdown", &["task"]),
     ("config", &["clock"]),
-    ("logging", &["config", "metrics"]),
     ("util", &["clock", "config", "disk"]),
+    ("metrics", &["task", "util"]),
+    ("logging", &["config", "metrics"]),
     ("net", &["clock", "config", "metrics", "task", "util"]),
     ("api", &["config", "domain", "net", "task", "util"]),
     ("overload", &[]),
