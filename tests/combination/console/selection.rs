@@ -106,7 +106,7 @@ fn all_matching_messages_are_exported_and_cancelled_and_series_only_on_request()
     page.run("URL.createObjectURL = blob => (window.file = blob, 'none'); HTMLAnchorElement.prototype.click = () => {}");
     console.press("#matching", "export");
     console.submit();
-    page.wait_for_text("#outcomes", "Exported · 61 messages");
+    console.expect_result("Exported · 61 messages");
     let file = page.run("return await file.text()");
     let lines: Vec<_> = file.as_str().unwrap().lines().collect();
     assert_eq!(lines[61..], [r#"{"messages":61,"complete":true}"#]);
