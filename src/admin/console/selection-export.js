@@ -14,11 +14,13 @@ import { runStep, selectionOf } from "./selection.js";
 const PAGE_SIZE = "10000";
 /** The browser keeps the file in memory. */
 const MAX_MEBIBYTES = 256;
+/** The restart of a proxy moves each of its queues twice. */
+const MAX_RESTARTS = 10;
 
 /** `loss` is empty if the file is complete. @typedef {{parts: Blob[], count: number, loss: string}} Pages */
 
 /** @param {Filter} filter @param {Task} task @returns {Promise<Pages>} */
-async function loadPages(filter, task) {
+async function loadPages(filter, task, restarts = 0) {
   const query = { ...selectionOf(filter), limit: PAGE_SIZE, after: "" };
   /** @type {Pages} */
   const pages = { parts: [], count: 0, loss: "" };
@@ -39,6 +41,8 @@ async function loadPages(filter, task) {
       query.after = page.next;
     } while (query.after);
   } catch (error) {
+    const hasChangedOwners = error instanceof ApiError && error.status === 410;
+    if (hasChangedOwners && restarts < MAX_RESTARTS) return loadPages(filter, task, restarts + 1);
     // An export that has left out something ends with this status, which names the losses.
     const namesLosses = pages.loss && error instanceof ApiError && error.status === 500;
     if (!namesLosses) throw error;

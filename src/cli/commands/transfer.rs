@@ -3,6 +3,7 @@
 pub(crate) mod dump;
 mod export;
 mod export_pages;
+mod exported_set;
 mod flags;
 mod import;
 mod migrate;

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
 use std::os::fd::AsFd;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
@@ -12,9 +13,11 @@ use bytes::Bytes;
 use clap::Args;
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::TransferProgress;
 use super::export_pages::{Coverage, ExportPages, ExportPosition};
+use super::exported_set::ExportedSet;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::problem::Problem;
@@ -30,6 +33,9 @@ use crate::util::permissions::close_to_others;
 use crate::util::text::plural;
 
 const WRITE_FAILED: &str = "cannot write to stdout";
+/// The restart of a proxy moves each of its queues twice.
+const MAX_RESTARTS: usize = 10;
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 // No doc comment: clap would use it as the description of the command.
 #[derive(Debug, Args)]
@@ -90,11 +96,22 @@ pub(super) async fn run(proxy: &AdminOptions, args: ExportArgs) -> anyhow::Resul
         (ExportPages::new(proxy, position, None), TransferProgress::new());
     // A signal also ends the reader of a pipe, so only a file can be continued.
     let mut signals = file_bytes(&out).map(|_| Signals::listen()).transpose()?;
+    let (mut exported, mut restarts) = (ExportedSet::default(), 0);
+    // A resumed export does not know what its file has.
+    let may_restart = !args.local && args.resume.is_none();
     let result = loop {
         let lines = match next_page(&mut pages, signals.as_mut()).await {
+            Ok(Some(lines)) if may_restart => exported.add(&lines)?.into(),
             Ok(Some(lines)) => lines,
             Ok(None) => break Ok(()),
-            Err(err) if !pages.position.has_begun() => return Err(err),
+            Err(err) if !pages.position.has_begun() && restarts == 0 => return Err(err),
+            Err(err) if may_restart && restarts < MAX_RESTARTS && is_group_changing(&err) => {
+                note!("the group has changed; reading it again, without repeating a message");
+                pages.position.rewind();
+                restarts += 1;
+                sleep(RESTART_PAUSE).await;
+                continue;
+            }
             Err(err) => break Err(err),
         };
         out.write_all(&lines).context(WRITE_FAILED)?;
@@ -105,6 +122,7 @@ pub(super) async fn run(proxy: &AdminOptions, args: ExportArgs) -> anyhow::Resul
     let count = plural(messages, "message");
     if let Err(err) = &result
         && is_temporary(err)
+        && restarts == 0
         && let Some(file_bytes) = file_bytes(&out)
     {
         let token = ResumeToken { position: pages.position, messages, file_bytes }.encode();
@@ -165,6 +183,12 @@ async fn next_page(
         page = pages.next() => page,
         _ = signals.stop_requested() => Err(anyhow!("interrupted")),
     }
+}
+
+/// Whether messages have changed owners, or a peer has stopped responding.
+fn is_group_changing(err: &anyhow::Error) -> bool {
+    let statuses = [StatusCode::GONE, StatusCode::SERVICE_UNAVAILABLE];
+    err.downcast_ref::<Problem>().is_some_and(|it| statuses.contains(&it.status()))
 }
 
 /// Whether the same page may succeed later: after a signal, no response, a wrong token or status 503.

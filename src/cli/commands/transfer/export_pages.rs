@@ -48,6 +48,10 @@ impl ExportPosition {
         self.selection.topic.as_deref()
     }
 
+    pub(super) fn rewind(&mut self) {
+        (self.next, self.loss) = (NextPage::First, None);
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         self.next != NextPage::First
     }

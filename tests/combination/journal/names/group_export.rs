@@ -69,7 +69,7 @@ fn the_file_of_each_host_restores_the_group_and_duplicates_nothing() {
 }
 
 #[test]
-fn an_interrupted_export_continues_at_any_proxy() {
+fn an_export_continues_after_an_interruption_and_after_a_peer_stops() {
     /// More than one proxy's share of a page.
     const BATCHES: usize = 26;
     let Pair { mut test, links, .. } = Pair::start();
@@ -102,4 +102,15 @@ fn an_interrupted_export_continues_at_any_proxy() {
     assert_eq!(messages.len(), BATCHES * 100 + 1);
     messages.dedup();
     assert_eq!(messages.len(), BATCHES * 100 + 1);
+
+    let file = dir.path().join("during-a-stop.jsonl");
+    let mut held = links[B].hold_requests(is_later_page);
+    let export = test.export_command(A, &[], append_to(&file)).spawn().unwrap();
+    held.await_request();
+    test.group.stop(B);
+    drop(held);
+    let output = export.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("reading it again"), "{output:?}");
+    assert_eq!(messages_in(&file).len(), messages.len());
 }
