@@ -142,6 +142,10 @@ fn convert(field: &str, value: &Value, role: Role) -> Result<String, String> {
     match (role, value) {
         (Role::Text, _) => Ok(text.into_owned()),
         (Role::Time | Role::Identifier, _) if trimmed.is_empty() => Err("is empty".to_owned()),
+        (Role::Identifier | Role::Key, _) if is_whole_with_point(value) => reject(
+            "a whole number with a decimal point: write it without one, or if the application \
+             uses this spelling, dump the whole name or key as one column",
+        ),
         (Role::Key, _) if trimmed.contains(char::is_whitespace) => {
             reject("but white space would split the key")
         }
@@ -163,4 +167,11 @@ fn convert(field: &str, value: &Value, role: Role) -> Result<String, String> {
 /// Spreadsheets write a number of 12 digits or more as `1.23457E+17`.
 fn is_rounded(text: &str) -> bool {
     text.contains("E+") && text.parse::<f64>().is_ok_and(|number| number >= 1e11)
+}
+
+/// Some tools write the id 4711 as `4711.0`, which gives a name that the application never cancels.
+/// A JSON string is no number.
+fn is_whole_with_point(value: &Value) -> bool {
+    let (Value::Cell(source) | Value::Json(source)) = value else { return false };
+    source.contains('.') && source.trim().parse::<f64>().is_ok_and(|number| number.fract() == 0.0)
 }

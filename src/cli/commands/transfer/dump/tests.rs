@@ -271,7 +271,7 @@ fn null_is_text_within_quotes_or_with_an_escape() {
 #[test]
 fn a_name_has_the_text_of_its_cell() {
     for (cell, name) in
-        [("1.0", "order:1.0"), ("=\"007\"", "order:007"), ("\"=\"\"7\"\"\"", "order:7")]
+        [("1.5", "order:1.5"), ("=\"007\"", "order:007"), ("\"=\"\"7\"\"\"", "order:7")]
     {
         let text = format!("id,at,note\n{cell},1799413200,a\n");
         let row = read(text, &[&TABLE]).unwrap().remove(0).row.unwrap();
@@ -303,6 +303,7 @@ fn a_bad_value_rejects_its_row_with_the_cause() {
         ("--body", "[{note}]", "007", "not a JSON number"),
         ("--body", "{note}", "", "the body is empty"),
         ("--body", "[{note}]", "1.23457E+17", "a spreadsheet has rounded"),
+        ("--name", "order:{note}", "4711.0", "a whole number with a decimal point"),
         ("--name", "order:{note}", " ", "note is empty"),
         ("--name", "{note}", "a b", r#"the name "a b" contains a space"#),
         ("--topic", "{note}", "a.b", "is not a name of letters"),
