@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::json::parse_object;
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
-pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
+pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC, public_id};
 pub(crate) use self::row::Row;
 use super::describe::text;
 use crate::acl::{ProxyAccount, Signer, export_seal};

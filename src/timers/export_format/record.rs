@@ -96,6 +96,12 @@ impl ExportEntry {
     }
 }
 
+/// [`ExportRecord::public_id`] from these two fields of a line.
+pub(crate) fn public_id(id: &str, marks: &str) -> String {
+    let original = marks.split(' ').filter_map(Origin::read).find(|it| it.id.is_unique());
+    original.map_or_else(|| id.to_owned(), |it| message_id::short(it.id.0))
+}
+
 impl ExportRecord {
     /// A message with a producer's default header and no delay.
     pub(crate) fn new(topic: &str, body: Bytes, now_ms: EpochMs) -> Self {
@@ -193,10 +199,7 @@ impl ExportRecord {
 
     /// The id that users know it by. Unlike the line's `id`, it outlasts a takeover or a handback.
     pub(crate) fn public_id(&self) -> Option<String> {
-        let source = self.source.as_ref()?;
-        let mut origins = source.marks.split(' ').filter_map(Origin::read);
-        let original = origins.find(|it| it.id.is_unique());
-        Some(original.map_or(source.id.clone(), |it| message_id::short(it.id.0)))
+        self.source.as_ref().map(|source| public_id(&source.id, &source.marks))
     }
 
     /// Its id at the proxy that has exported it.
