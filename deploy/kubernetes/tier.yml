@@ -84,7 +84,7 @@ spec:
                 topologyKey: kubernetes.io/hostname
       containers:
         - name: timer-proxy
-          image: "rocketmq-timer-proxy:0.6.0"
+          image: "rocketmq-timer-proxy:0.7.0"
           imagePullPolicy: IfNotPresent
           args: [serve]
           env:
