@@ -210,24 +210,28 @@ fn complete_due(fixture: &mut StoreFixture, released: &mut Vec<EpochMs>) {
     }
 }
 
-#[test]
-fn clock_steps_cause_no_early_lost_or_duplicate_release() {
-    const YEARS: i64 = 5 * 365 * DAY;
-    for (start, steps) in [
-        (NOW, &[-HOUR][..]),
-        (NOW, &[YEARS]),
-        (NOW, &[YEARS, -YEARS]),
-        (NOW, &[-HOUR, 30 * HOUR, -20 * DAY]),
-        (0, &[NOW]),
-        (NOW + 10 * YEARS, &[-10 * YEARS]),
-    ] {
+const YEARS: i64 = 5 * 365 * DAY;
+/// The clock's time at the start, and its steps.
+const CLOCK_STEPS: [(EpochMs, &[i64]); 6] = [
+    (NOW, &[-HOUR]),
+    (NOW, &[YEARS]),
+    (NOW, &[YEARS, -YEARS]),
+    (NOW, &[-HOUR, 30 * HOUR, -20 * DAY]),
+    (0, &[NOW]),
+    (NOW + 10 * YEARS, &[-10 * YEARS]),
+];
+
+/// Holds messages before and after each step, and asserts that each is released once. `collect`
+/// gets all due times and the released ones. It runs before each step, and while the test waits.
+fn release_across_clock_steps(collect: fn(&mut StoreFixture, &[EpochMs], &mut Vec<EpochMs>)) {
+    for (start, steps) in CLOCK_STEPS {
         for in_slots in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(start));
             let mut dues = hold_on_all_levels(&fixture, in_slots);
             let mut released = Vec::new();
             for step in steps {
-                complete_due(&mut fixture, &mut released);
+                collect(&mut fixture, &dues, &mut released);
                 fixture.clock.set_wall(fixture.clock.wall_ms() + step);
                 dues.extend(hold_on_all_levels(&fixture, false));
             }
@@ -235,7 +239,7 @@ fn clock_steps_cause_no_early_lost_or_duplicate_release() {
             for (i, due_ms) in dues.iter().enumerate() {
                 fixture.clock.set_wall(fixture.clock.wall_ms().max(*due_ms));
                 wait_until("the due messages", || {
-                    complete_due(&mut fixture, &mut released);
+                    collect(&mut fixture, &dues, &mut released);
                     released.len() > i
                 });
             }
@@ -247,6 +251,31 @@ fn clock_steps_cause_no_early_lost_or_duplicate_release() {
             fixture.close();
         }
     }
+}
+
+/// Each step waits for the due messages. Otherwise one that was released on time could be received
+/// after the clock has stepped back.
+#[test]
+fn clock_steps_cause_no_early_lost_or_duplicate_release() {
+    release_across_clock_steps(|fixture, dues, released| {
+        let now_ms = fixture.clock.wall_ms();
+        let due_count = dues.iter().filter(|due_ms| **due_ms <= now_ms).count();
+        wait_until("the messages that are due now", || {
+            complete_due(fixture, released);
+            released.iter().filter(|due_ms| **due_ms <= now_ms).count() >= due_count
+        });
+    });
+}
+
+/// The dispatcher postpones a message that it receives after the clock has stepped back.
+#[test]
+fn clock_steps_during_a_release_lose_and_repeat_nothing() {
+    release_across_clock_steps(|fixture, _, released| {
+        for due in fixture.poll_due() {
+            released.push(due.due_ms);
+            fixture.store.complete(due);
+        }
+    });
 }
 
 /// Covers due times around each boundary and several slots ahead, with restarts in between.
