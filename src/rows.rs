@@ -12,7 +12,6 @@ mod rules;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -51,13 +50,13 @@ pub(crate) struct RowPage {
 }
 
 impl RowImporter {
-    /// `history` is how long completed messages are remembered.
+    /// `history_ms` is how long completed messages are remembered.
     pub(crate) fn new(
         importer: Arc<Importer>,
         sessions: Arc<SessionShared>,
-        history: Duration,
+        history_ms: i64,
     ) -> Self {
-        let rules = Arc::new(RowRules::new(&sessions.parts.policy, history));
+        let rules = Arc::new(RowRules::new(&sessions.parts.policy, history_ms));
         Self { importer, sessions, rules, permit: Semaphore::new(1) }
     }
 

@@ -124,14 +124,14 @@ impl App {
     }
 
     fn row_importer(&self, importer: &Arc<Importer>) -> RowImporter {
-        let history = self.context.settings.history;
-        RowImporter::new(Arc::clone(importer), Arc::clone(&self.sessions), history)
+        let history_ms = self.context.services.timers.history_ms();
+        RowImporter::new(Arc::clone(importer), Arc::clone(&self.sessions), history_ms)
     }
 
     fn restorer(&self, importer: &Arc<Importer>) -> Restorer {
         let context = &self.context;
-        let (timers, history) = (Arc::clone(&context.services.timers), context.settings.history);
-        Restorer::new(Arc::clone(importer), timers, context.journal.clone(), history)
+        let timers = Arc::clone(&context.services.timers);
+        Restorer::new(Arc::clone(importer), timers, context.journal.clone())
     }
 
     fn expired_messages(&self, importer: &Arc<Importer>) -> Arc<ExpiredMessages> {

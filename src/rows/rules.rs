@@ -1,7 +1,5 @@
 //! Checks a row by the rules of a send, and by its age. Does no I/O.
 
-use std::time::Duration;
-
 use anyhow::{bail, ensure};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,11 +40,11 @@ pub(super) struct ValidRow {
 }
 
 impl RowRules {
-    pub(super) fn new(policy: &Policy, history: Duration) -> Self {
+    pub(super) fn new(policy: &Policy, history_ms: i64) -> Self {
         Self {
             // A row cannot be relayed.
             policy: Policy { bad_delay: BadDelay::Refuse, ..policy.clone() },
-            history_ms: i64::try_from(history.as_millis()).unwrap_or(i64::MAX),
+            history_ms,
         }
     }
 
@@ -166,7 +164,7 @@ mod tests {
             "topic": "Orders", "dueMs": NOW + due, "body": "b", "properties": properties,
             "acceptedMs": NOW + accepted,
         });
-        let rules = RowRules::new(&policy, Duration::from_hours(3));
+        let rules = RowRules::new(&policy, 3 * HOUR);
         let result = rules.check(line.to_string().as_bytes(), NOW, again);
         result.map(|row| row.due_ms - NOW).map_err(|err| err.to_string())
     }

@@ -11,7 +11,6 @@ mod rules;
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
@@ -29,7 +28,6 @@ use crate::api::undo::{
     Endings, EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, SavedMessage, Undone,
 };
 use crate::api::{Merge, path};
-use crate::clock::millis;
 use crate::config::topic_scope::TopicScope;
 use crate::coordinator::Coordinator;
 use crate::journal::Journal;
@@ -45,8 +43,6 @@ pub(crate) struct Restorer {
     importer: Arc<Importer>,
     timers: Arc<TimerService>,
     journal: Option<Arc<Journal>>,
-    /// The retention of the history.
-    history: Duration,
 }
 
 impl Restorer {
@@ -54,9 +50,8 @@ impl Restorer {
         importer: Arc<Importer>,
         timers: Arc<TimerService>,
         journal: Option<Arc<Journal>>,
-        history: Duration,
     ) -> Self {
-        Self { importer, timers, journal, history }
+        Self { importer, timers, journal }
     }
 
     /// The bulk cancels that have backups at this proxy.
@@ -136,7 +131,7 @@ impl Restorer {
             run_in_background(move || parse(&lines, &timers, &topics)).await?;
         let endings = self.find_endings_in_group(&messages, peers).await?;
         let now_ms = self.timers.now_ms();
-        let judge = Judge { goal, again, now_ms, history_ms: millis(self.history) };
+        let judge = Judge { goal, again, now_ms, history_ms: self.timers.history_ms() };
         let (mut positions, mut imports, mut in_doubt) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, mut message), endings) in messages.into_iter().zip(endings) {
             match judge.decide(&message.hold, &endings) {
