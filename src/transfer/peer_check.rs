@@ -14,8 +14,8 @@ use super::in_flight::InFlight;
 use super::known_outcome;
 use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
-use crate::api::path;
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome};
+use crate::api::{Merge, path};
 use crate::coordinator::Coordinator;
 use crate::peers::{FanOut, Responses};
 use crate::store::Filter;
@@ -42,17 +42,27 @@ impl PeerCheck {
             messages: messages.iter().map(MessageIdentity::to_request).collect(),
         };
         let request = Request::new(Method::POST, path::IMPORT_CHECK).json(&body);
-        let (mut peers, local) = (self.peers.clone(), || ready(Ok(nothing_known.clone())));
-        let responses = match self.ignores_missing {
-            true => peers.gather(&request, local()).await,
-            false => Coordinator::new(&mut peers).read(&request, local).await,
-        };
+        let responses = self.gather(&request, nothing_known).await;
         let missing = explain_missing(&responses, messages.len());
         if !self.ignores_missing && !missing.is_empty() {
             return Err(TransferError::PeersUnchecked(missing.join("; ")));
         }
         let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
         Ok(merged.body.outcomes)
+    }
+
+    /// Sends a read to the peers, and repeats it for missing results unless those are ignored.
+    /// `empty` stands in for the response of this proxy.
+    pub(super) async fn gather<T: Merge + Clone>(
+        &self,
+        request: &Request,
+        empty: T,
+    ) -> Responses<T> {
+        let (mut peers, local) = (self.peers.clone(), || ready(Ok(empty.clone())));
+        match self.ignores_missing {
+            true => peers.gather(request, local()).await,
+            false => Coordinator::new(&mut peers).read(request, local).await,
+        }
     }
 }
 

@@ -8,7 +8,6 @@ mod backups;
 mod endings;
 mod rules;
 
-use std::future::ready;
 use std::io;
 use std::sync::Arc;
 
@@ -29,7 +28,6 @@ use crate::api::undo::{
 };
 use crate::api::{Merge, path};
 use crate::config::topic_scope::TopicScope;
-use crate::coordinator::Coordinator;
 use crate::journal::Journal;
 use crate::store::{MessageKey, TimerId};
 use crate::timers::export_format::{self, ImportedMessage};
@@ -207,11 +205,7 @@ async fn ask_peers(
         return Ok(nothing);
     }
     let request = Request::new(Method::POST, path::IMPORT_ENDINGS).json(body);
-    let (mut peers, local) = (check.peers.clone(), || ready(Ok(nothing.clone())));
-    let mut responses = match check.ignores_missing {
-        true => peers.gather(&request, local()).await,
-        false => Coordinator::new(&mut peers).read(&request, local).await,
-    };
+    let mut responses = check.gather(&request, nothing).await;
     explain_old_peers(&mut responses.errors);
     if let Some((peer, _)) =
         responses.bodies.iter().find(|(_, it)| it.endings.len() != body.messages.len())
