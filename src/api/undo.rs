@@ -1,6 +1,7 @@
 //! The undo of a bulk cancel, and the evidence that proxies exchange for it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -15,20 +16,37 @@ pub(crate) const MAX_LISTED_CANCELS: usize = 100;
 pub(crate) const MAX_ENDINGS: usize = 2_000;
 const MAX_REASONS: usize = 20;
 
-/// The id of a cancel's backup files, unless it saves none. Every proxy gets the same token, in every
-/// step and in a repeated confirm.
-pub(crate) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<u64> {
-    (no_backup != Some(true)).then(|| xxh3_64(token.as_bytes()))
+/// Identifies the backup files of one bulk cancel at all proxies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BackupId(pub(crate) u64);
+
+impl BackupId {
+    /// Requires all 16 digits, so that a truncated id is an error.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        Self::from_hex(text).filter(|_| text.len() == 16)
+    }
+
+    pub(crate) fn from_hex(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self)
+    }
 }
 
-pub(crate) fn format_backup_id(id: u64) -> String {
-    format!("{id:016x}")
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The id of a cancel's backup files, unless it saves none. Every proxy gets the same token, in every
+/// step and in a repeated confirm.
+pub(crate) fn backup_id(token: &str, no_backup: Option<bool>) -> Option<BackupId> {
+    (no_backup != Some(true)).then(|| BackupId(xxh3_64(token.as_bytes())))
 }
 
 /// The id in the name of a saved file, `cancelled/{time}-{id}-{step}.jsonl`.
 pub(crate) fn backup_id_of(file: &str) -> Option<&str> {
     let id = file.split_once(".jsonl")?.0.rsplit('-').nth(1)?;
-    (id.len() == 16 && u64::from_str_radix(id, 16).is_ok()).then_some(id)
+    BackupId::parse(id).is_some().then_some(id)
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -24,7 +24,8 @@ use crate::api::client::Request;
 use crate::api::problem::Problem;
 use crate::api::transfer::{ImportOutcome, ImportResult, ImportedLine};
 use crate::api::undo::{
-    Endings, EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, SavedMessage, Undone,
+    BackupId, Endings, EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, SavedMessage,
+    Undone,
 };
 use crate::api::{Merge, path};
 use crate::config::topic_scope::TopicScope;
@@ -61,7 +62,7 @@ impl Restorer {
     /// Restores this proxy's file number `step` of a bulk cancel.
     pub(crate) async fn undo(
         &self,
-        id: u64,
+        id: BackupId,
         step: usize,
         again: bool,
         peers: &PeerCheck,

@@ -9,7 +9,7 @@ use crate::api::Merged;
 use crate::api::changes::{Changed, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::problem::Problem;
-use crate::api::undo::format_backup_id;
+use crate::api::undo::BackupId;
 use crate::coordinator::{self, ChangeResponse, Coordinator, CopyChange, Kind};
 use crate::peers::{Extent, FanOut, Responses};
 use crate::timers::{Action, Confirm, Operation, PreviewPin, Selection, TimerError};
@@ -73,7 +73,7 @@ pub(super) async fn cancel<P: Protocol>(
     call: &ApiCall,
     protocol: &P,
     previewed: Option<&Previewed>,
-    backup_id: Option<u64>,
+    backup_id: Option<BackupId>,
 ) -> Reply<P::Response> {
     let confirm = previewed.map(|it| it.confirm(api, call, Action::Cancel { backup_id }));
     let copies = CopyChange::new(&api.timers, Operation::Cancel(&call.actor));
@@ -84,7 +84,7 @@ pub(super) async fn cancel<P: Protocol>(
     let changed = P::changed(&mut merged.body);
     // A proxy without a result may have saved a file too.
     if is_partial || may_have_backup(changed) {
-        changed.undo = backup_id.map(format_backup_id);
+        changed.undo = backup_id.map(|id| id.to_string());
     }
     Ok(Json(merged))
 }

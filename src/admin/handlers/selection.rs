@@ -14,7 +14,7 @@ use super::{AdminServices, Api};
 use crate::api::Merged;
 use crate::api::problem::Problem;
 use crate::api::selection::{SearchQuery, SelectionFound, WithSelection};
-use crate::api::undo::{backup_id, format_backup_id};
+use crate::api::undo::backup_id;
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::coordinator::Coordinator;
@@ -137,7 +137,8 @@ impl SearchRequest<'_> {
             let token = Token { now_ms: cursor.now_ms, parts: parts.collect() };
             let token = token.encode(&self.subject);
             if self.by_ms.is_none() {
-                body.undo = backup_id(&token, Some(self.subject.no_backup)).map(format_backup_id);
+                body.undo =
+                    backup_id(&token, Some(self.subject.no_backup)).map(|id| id.to_string());
             }
             body.confirm = Some(token);
         }

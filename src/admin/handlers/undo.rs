@@ -11,7 +11,7 @@ use super::{Api, Reply};
 use crate::api::Merge;
 use crate::api::problem::Problem;
 use crate::api::undo::{
-    EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, UndoQuery, Undone,
+    BackupId, EndingsRequest, EndingsResponse, MAX_ENDINGS, SavedCancels, UndoQuery, Undone,
 };
 use crate::peers::{Extent, FanOut};
 use crate::transfer::{PeerCheck, explain_old_peers};
@@ -27,9 +27,8 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<SavedCance
 
 pub(crate) async fn undo(State(api): Api, mut call: ApiCall) -> Reply<Undone> {
     let query: UndoQuery = call.query()?;
-    let id = u64::from_str_radix(&query.id, 16).ok().filter(|_| query.id.len() == 16);
-    let id =
-        id.ok_or_else(|| Problem::of("id", "must be the 16 digits that the cancel printed"))?;
+    let id = BackupId::parse(&query.id)
+        .ok_or_else(|| Problem::of("id", "must be the 16 digits that the cancel printed"))?;
     // The peers of a forwarded call are only this proxy.
     let peers = FanOut::new(&api.peers, call.token_as_proxy(&api), PEER_TIMEOUT);
     let scope = call.scope.clone();

@@ -16,6 +16,7 @@ use crate::api::cancel_steps::{CancelStep, ForwardedStep};
 use crate::api::changes::{self, Recall, Results};
 use crate::api::copies::SendIdentity;
 use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
+use crate::api::undo::BackupId;
 use crate::config::topic_scope::TopicScope;
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -138,7 +139,7 @@ async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
         RangePreview::Empty(changed) => return Some(changed.results),
         RangePreview::Matches { pin, end, .. } => (pin, end),
     };
-    let (action, actor) = (Action::Cancel { backup_id: Some(1) }, &Actor::default());
+    let (action, actor) = (Action::Cancel { backup_id: Some(BackupId(1)) }, &Actor::default());
     let confirm = Confirm { timers, selection, pin, handover_mark: Box::new(|| 0), action, actor };
     Some(confirm.run_until(end).await.ok()?.results)
 }

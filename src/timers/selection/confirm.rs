@@ -15,6 +15,7 @@ use super::search::{PreviewPin, Progress, Stage, search_of};
 use crate::api::changes::{BulkResults, Changed, MessageResult, Outcome, Results};
 use crate::api::copies::SendIdentity;
 use crate::api::messages::MatchedBy;
+use crate::api::undo::BackupId;
 use crate::domain::actor::Actor;
 use crate::remoting::message_id;
 use crate::store::{HistoryTest, LookupError, Loss, LossKind, Place, Search, TimerId};
@@ -32,7 +33,7 @@ const ADVANCED: &str = "the previewed occurrence has passed, and the next one wa
 pub(crate) enum Action {
     Cancel {
         /// Part of the name of each backup file. `None` saves no backup.
-        backup_id: Option<u64>,
+        backup_id: Option<BackupId>,
     },
     Shift(Shift),
 }
@@ -177,7 +178,7 @@ impl Confirm<'_> {
         let targets = [Target::due_times(topic, filter.due_ms.clone())];
         let mut changed = match &self.action {
             Action::Cancel { backup_id } => {
-                let label = backup_id.map(|id| format!("{id:016x}-{step}"));
+                let label = backup_id.map(|id| format!("{id}-{step}"));
                 self.timers.save_and_cancel(timers, targets, label.as_deref(), self.actor).await?
             }
             Action::Shift(shift) => self.shift(shift, timers, targets).await?,

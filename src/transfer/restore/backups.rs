@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::api::undo::{MAX_ENDINGS, MAX_LISTED_CANCELS, SavedCancel, SavedCancels};
+use crate::api::undo::{BackupId, MAX_ENDINGS, MAX_LISTED_CANCELS, SavedCancel, SavedCancels};
 use crate::config::topic_scope::TopicScope;
 use crate::disk::access;
 use crate::transfer::lines::MAX_PAGE_BYTES;
@@ -19,7 +19,7 @@ use crate::util::line_reader::LineReader;
 struct BackupName {
     at: String,
     file: String,
-    id: u64,
+    id: BackupId,
 }
 
 impl BackupName {
@@ -29,7 +29,7 @@ impl BackupName {
         let (date, clock) = time.split_once('T')?;
         step.parse::<u64>().ok()?;
         let at = format!("{date}T{}", clock.replace('-', ":"));
-        Some(Self { at, file: file.to_owned(), id: u64::from_str_radix(id, 16).ok()? })
+        Some(Self { at, file: file.to_owned(), id: BackupId::from_hex(id)? })
     }
 }
 
@@ -43,7 +43,7 @@ fn names_in(dir: &Path) -> io::Result<Vec<BackupName>> {
 pub(super) fn list(dir: &Path, scope: &TopicScope) -> io::Result<SavedCancels> {
     let mut by_id = BTreeMap::new();
     for BackupName { at, file, id } in names_in(dir)? {
-        let id = format!("{id:016x}");
+        let id = id.to_string();
         let first = || (SavedCancel { id: id.clone(), at, topic: None, files: 0 }, file);
         by_id.entry(id.clone()).or_insert_with(first).0.files += 1;
     }
@@ -81,7 +81,7 @@ impl BackupReader {
     /// Opens the file at this position among those of a cancel, if there is one in scope.
     pub(super) fn open(
         dir: &Path,
-        id: u64,
+        id: BackupId,
         position: usize,
         scope: &TopicScope,
     ) -> io::Result<Option<Self>> {
@@ -133,8 +133,9 @@ mod tests {
                 "00000000000000ab 2027-01-08T20:00:00.000Z Some(\"Orders\") 2",
             ]
         );
+        let id = BackupId(0xab);
         let open =
-            |position| BackupReader::open(dir.path(), 0xab, position, &TopicScope::All).unwrap();
+            |position| BackupReader::open(dir.path(), id, position, &TopicScope::All).unwrap();
         let has_next = [0, 1, 2].map(|position| open(position).map(|it| it.has_next_file));
         assert_eq!(has_next, [Some(true), Some(false), None]);
         assert_eq!(open(1).unwrap().next_page().unwrap(), [Bytes::from("second")]);
@@ -142,7 +143,7 @@ mod tests {
             let scope = TopicScope::one(topic);
             assert_eq!(list(dir.path(), &scope).unwrap().cancels.len(), count);
             assert_eq!(
-                BackupReader::open(dir.path(), 0xab, 0, &scope).unwrap().iter().count(),
+                BackupReader::open(dir.path(), id, 0, &scope).unwrap().iter().count(),
                 count
             );
         }

@@ -21,7 +21,7 @@ use crate::api::selection::{
     SelectionFound, SelectionQuery, WithSelection,
 };
 use crate::api::series::first_names;
-use crate::api::undo::{backup_id, format_backup_id};
+use crate::api::undo::backup_id;
 use crate::api::{Merged, path};
 use crate::app::Signals;
 use crate::cli::text::Text;
@@ -123,7 +123,7 @@ impl SelectionCommand {
             Self::Reschedule(..) => (&RESCHEDULE, None),
         };
         let undo = backup
-            .map(|id| undo_command(&format_backup_id(id)))
+            .map(|id| undo_command(&id.to_string()))
             .map(|command| format!(". To restore them, run `{command}`"));
         let (verb, remedy, undo) = (change.verb, change.remedy, undo.unwrap_or_default());
         Some(format!("Messages may have been {verb}; to finish, {remedy}{undo}"))
@@ -398,10 +398,11 @@ mod tests {
     use tokio::io::{AsyncBufReadExt, BufReader};
 
     use super::*;
+    use crate::api::undo::BackupId;
 
     #[test]
     fn a_backup_under_another_id_gets_its_own_undo() {
-        let (own, other) = (format_backup_id(1), format_backup_id(2));
+        let (own, other) = (BackupId(1).to_string(), BackupId(2).to_string());
         let file = |id: &str, step: u32| {
             format!("cancelled/2027-01-10T09-02-01.111Z-{id}-{step}.jsonl (my-peer:1)")
         };
@@ -431,7 +432,7 @@ mod tests {
 
         let lost = Box::pin(cancel.run_steps(&proxy)).await.unwrap_err().to_string();
 
-        let id = format_backup_id(backup_id("token", None).unwrap());
+        let id = backup_id("token", None).unwrap().to_string();
         for part in ["may have been cancelled", CANCEL.remedy, id.as_str()] {
             assert!(lost.contains(part), "{lost}");
         }
