@@ -1,4 +1,6 @@
 //! Lists, delivers and discards the expired messages that this proxy and its peers have saved.
+//!
+//! No standby has a silent peer's files, so each peer counts.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +11,9 @@ use axum::extract::State;
 use super::extract::ApiCall;
 use super::overrides::{MAX_NAME_BYTES, check_length, nothing_to_do, unknown_topic};
 use super::{AdminServices, Api, Reply};
+use crate::api::Merged;
 use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
 use crate::api::problem::Problem;
-use crate::api::{Merge, Merged};
 use crate::shutdown::Stage;
 use crate::task::spawn_boxed;
 
@@ -24,7 +26,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<ExpiredTop
         let all = api.expired.list(&topics).await.map_err(read_error)?;
         Ok(ExpiredTopics { unreadable: if is_limited { 0 } else { all.unreadable }, ..all })
     };
-    let mut all = run_everywhere(&mut call, local).await?;
+    let Json(mut all) = call.run_on_all(local).await?;
     if all.body.topics.is_empty()
         && let Some(topic) = call.query::<ExpiredQuery>()?.topic
     {
@@ -80,7 +82,7 @@ async fn change(
         }
         spawn_boxed(work).await.map_err(Problem::internal)?.map_err(read_error)
     };
-    let mut all = run_everywhere(call, local).await?;
+    let Json(mut all) = call.run_on_all(local).await?;
     if all.body.has_found_nothing()
         && let Some(topic) = topic
     {
@@ -88,14 +90,6 @@ async fn change(
         all.body.warning = nothing_to_do(api, call, topic, cause).await;
     }
     Ok(all)
-}
-
-/// No standby has a silent peer's files, so each peer counts.
-async fn run_everywhere<T: Merge>(
-    call: &mut ApiCall,
-    local: impl Future<Output = Result<T, Problem>>,
-) -> Result<Merged<T>, Problem> {
-    call.peers.gather(&call.request, local).await.merge()
 }
 
 fn preview(all: Merged<ExpiredHandled>) -> Problem {

@@ -51,7 +51,8 @@ pub(crate) async fn endings(
     Ok(Json(api.restorer.find_endings(&messages).await?))
 }
 
-/// No standby has a silent peer's files, so each peer counts.
+/// Like [`ApiCall::run_on_all`], but reports a peer whose release lacks the route. No standby has a
+/// silent peer's files, so each peer counts.
 async fn run_everywhere<T: Merge>(
     call: &mut ApiCall,
     local: impl Future<Output = Result<T, Problem>>,
