@@ -2,6 +2,7 @@
 
 pub(crate) mod background;
 pub(crate) mod backoff;
+pub(crate) mod base64_json;
 pub mod budget;
 pub(crate) mod continuation;
 pub(crate) mod csv_rows;

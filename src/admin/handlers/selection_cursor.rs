@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,6 +13,7 @@ use crate::api::{Merge, Merged};
 use crate::clock::EpochMs;
 use crate::peers::Responses;
 use crate::timers::{PreviewPin, Progress};
+use crate::util::base64_json;
 
 const MAX_TEXT_BYTES: usize = 32 << 10;
 const UNFINISHED: &str = "a proxy has not finished its part; repeat the steps from the first";
@@ -68,7 +67,7 @@ impl<T: Serialize + DeserializeOwned> GroupCursor<T> {
 }
 
 pub(super) fn encode_for(value: &impl Serialize, subject: &Subject) -> String {
-    let body = URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).unwrap_or_default());
+    let body = base64_json::encode(value);
     format!("{body}.{}", checksum(&body, subject))
 }
 
@@ -78,7 +77,7 @@ pub(super) fn decode_for<T: DeserializeOwned>(text: &str, subject: &Subject) -> 
     if text.len() > MAX_TEXT_BYTES || sum != checksum(body, subject) {
         return None;
     }
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()
+    base64_json::decode(body)
 }
 
 impl Token {

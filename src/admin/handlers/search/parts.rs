@@ -4,8 +4,6 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +20,7 @@ use crate::api::{Merged, path};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::peers::Extent;
+use crate::util::base64_json;
 
 const MAX_MATCHES: usize = 20;
 /// Limits what the cursor keeps of each kind of problem.
@@ -79,9 +78,7 @@ impl PartSearch {
     }
 
     pub(super) fn decode(cursor: &str) -> Result<Self, Problem> {
-        let json = URL_SAFE_NO_PAD.decode(cursor).unwrap_or_default();
-        let search = serde_json::from_slice::<Self>(&json).ok();
-        search
+        base64_json::decode::<Self>(cursor)
             .filter(|it| it.ids.len() <= MAX_MATCHES)
             .ok_or_else(|| Problem::of("cursor", "must be the cursor of the previous step"))
     }
@@ -90,7 +87,7 @@ impl PartSearch {
         FindProgress {
             in_history: matches!(self.stage, Stage::History(_)),
             percent,
-            cursor: URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default()),
+            cursor: base64_json::encode(self),
         }
     }
 

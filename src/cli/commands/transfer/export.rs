@@ -7,8 +7,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use clap::Args;
 use hyper::StatusCode;
@@ -29,6 +27,7 @@ use crate::cli::commands::export_trailer::ExportTrailer;
 use crate::cli::selection_flags::SelectionArgs;
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::{parse_time, stamp};
+use crate::util::base64_json;
 use crate::util::permissions::close_to_others;
 use crate::util::text::plural;
 
@@ -61,13 +60,12 @@ struct ResumeToken {
 
 impl ResumeToken {
     fn encode(&self) -> String {
-        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
+        base64_json::encode(self)
     }
 
     /// `file_bytes` is the size of the output. The count in the last line covers all of it.
     fn decode(text: &str, file_bytes: Option<u64>) -> anyhow::Result<Self> {
-        let json = URL_SAFE_NO_PAD.decode(text.trim()).unwrap_or_default();
-        let Ok(token) = serde_json::from_slice::<Self>(&json) else {
+        let Some(token) = base64_json::decode::<Self>(text.trim()) else {
             bail!("--resume needs the whole token that the interrupted export has printed");
         };
         ensure!(
