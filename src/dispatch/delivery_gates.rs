@@ -31,6 +31,9 @@ const STARTUP_POLL: Duration = Duration::from_millis(20);
 const BURST_SECS: f64 = 0.05;
 /// A topic that delivers as fast as its limit allows empties its bucket at least once per second.
 const THROTTLED_PERIOD: Duration = Duration::from_secs(5);
+/// How long a topic without a lane remembers its pause. Its lanes can be empty for a moment while
+/// the store still has messages that the pause has held back.
+const PAUSE_RETENTION_MS: i64 = 3_600_000;
 
 /// Enforces pauses, rate limits, leases and the startup gate.
 pub(super) struct DeliveryGates {
@@ -67,6 +70,12 @@ impl DeliveryGates {
 
     pub(super) fn set_overrides(&mut self, overrides: Overrides) {
         (self.overrides, self.buckets) = (overrides, HashMap::new());
+    }
+
+    /// Forgets the pauses that can no longer explain a backlog.
+    pub(super) fn prune_pauses(&mut self, wall: EpochMs, has_lanes: impl Fn(&Bytes) -> bool) {
+        let oldest_ms = wall.saturating_sub(PAUSE_RETENTION_MS);
+        self.last_paused_ms.retain(|topic, paused_ms| *paused_ms >= oldest_ms || has_lanes(topic));
     }
 
     pub(super) fn check_lane(
@@ -175,6 +184,21 @@ mod tests {
         assert_eq!(gates.check(&Bytes::from_static(b"other"), S, 0), Gate::Open);
         assert_eq!(gates.overrides.clone().pruned(10_500).paused.len(), 0);
         assert_eq!(gates.overrides.clone().pruned(10_499), gates.overrides);
+    }
+
+    #[test]
+    fn a_pause_is_forgotten_once_it_is_old_and_its_topic_has_no_lanes() {
+        let topic = Bytes::from_static(b"waits");
+        for (age_ms, has_lanes, is_kept) in [
+            (PAUSE_RETENTION_MS, false, true),
+            (PAUSE_RETENTION_MS + 1, true, true),
+            (PAUSE_RETENTION_MS + 1, false, false),
+        ] {
+            let mut gates = gates();
+            assert_eq!(gates.check(&topic, S, 500), Gate::Closed(PAUSE_CHECK_INTERVAL));
+            gates.prune_pauses(500 + age_ms, |_| has_lanes);
+            assert_eq!(gates.last_paused_ms.contains_key(&topic), is_kept, "{age_ms} {has_lanes}");
+        }
     }
 
     #[test]

@@ -150,6 +150,9 @@ impl<S: Source> Dispatcher<S> {
 
     fn set_overrides(&mut self, overrides: Overrides) {
         self.gates.set_overrides(overrides);
+        // Only new overrides can pause another topic, so pruning here bounds the remembered pauses.
+        let routes = &self.routes;
+        self.gates.prune_pauses(self.parts.clock.wall_ms(), |topic| routes.has_lanes(topic));
         let lanes: Vec<_> = self.lanes.keys().copied().collect();
         for id in lanes {
             self.reroute(id);

@@ -84,6 +84,10 @@ impl RouteCache {
         }
     }
 
+    pub(super) fn has_lanes(&self, topic: &Bytes) -> bool {
+        self.topics.get(topic).is_some_and(|topic| !topic.lanes.is_empty())
+    }
+
     /// Unregisters a closed lane, and evicts idle topics if there are too many.
     pub(super) fn remove_lane(&mut self, topic: &Bytes, lane: LaneId) {
         if let Some(topic) = self.topics.get_mut(topic) {
