@@ -15,7 +15,7 @@ use bytes::Bytes;
 use hyper::Method;
 
 use self::backups::BackupReader;
-use self::rules::{Goal, Judge, Verdict};
+use self::rules::{Goal, RestoreRules, Verdict};
 use super::TransferError;
 use super::import::Importer;
 use super::lines::MAX_IMPORT_LINES;
@@ -130,10 +130,10 @@ impl Restorer {
             run_in_background(move || parse(&lines, &timers, &topics)).await?;
         let endings = self.find_endings_in_group(&messages, peers).await?;
         let now_ms = self.timers.now_ms();
-        let judge = Judge { goal, again, now_ms, history_ms: self.timers.history_ms() };
+        let rules = RestoreRules { goal, again, now_ms, history_ms: self.timers.history_ms() };
         let (mut positions, mut imports, mut in_doubt) = (Vec::new(), Vec::new(), Vec::new());
         for ((at, mut message), endings) in messages.into_iter().zip(endings) {
-            match judge.decide(&message.hold, &endings) {
+            match rules.decide(&message.hold, &endings) {
                 Verdict::Leave(outcome, reason) => {
                     results[at].outcome = outcome;
                     results[at].reason = reason.map(str::to_owned);

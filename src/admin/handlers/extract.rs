@@ -170,13 +170,13 @@ impl ApiCall {
 
     /// For the routes between proxies that a team's token cannot use. The request must concern only
     /// topics in scope.
-    pub(super) fn token_as_proxy(&self, api: &AdminServices) -> Option<String> {
+    pub(super) fn token_for_peer_routes(&self, api: &AdminServices) -> Option<String> {
         if self.scope.is_limited() { api.peers.own_token() } else { self.token.clone() }
     }
 
-    /// The peers, with [`Self::token_as_proxy`].
-    pub(super) fn peers_as_proxy(&self, api: &AdminServices) -> FanOut {
-        self.peers.clone().with_token(self.token_as_proxy(api))
+    /// The peers, with [`Self::token_for_peer_routes`].
+    pub(super) fn fan_out_for_peer_routes(&self, api: &AdminServices) -> FanOut {
+        self.peers.clone().with_token(self.token_for_peer_routes(api))
     }
 
     pub(super) fn has_param(&self, parameter: &str) -> bool {

@@ -24,8 +24,10 @@ pub(crate) async fn import(
     let [is_dry_run, again, ignores_peers] =
         [query.dry_run, query.again, query.ignore_peers].map(|it| it == Some(true));
     let lines = split_lines(&as_utf8(body)?)?;
-    let peers =
-        PeerCheck { peers: call.peers_as_proxy(&api), ignores_missing: again || ignores_peers };
+    let peers = PeerCheck {
+        peers: call.fan_out_for_peer_routes(&api),
+        ignores_missing: again || ignores_peers,
+    };
     match api
         .rows
         .import(RowPage { lines, caller, is_dry_run, again, peers, scope: call.scope })

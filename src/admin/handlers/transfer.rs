@@ -148,7 +148,7 @@ pub(crate) async fn import(
         _ => ImportSource::File { again },
     };
     let (body, ignores_peers) = (as_utf8(body)?, query.ignore_peers == Some(true));
-    let peers = call.peers_as_proxy(&api);
+    let peers = call.fan_out_for_peer_routes(&api);
     let results = if query.restore_replaced == Some(true) {
         let peers = PeerCheck { peers, ignores_missing: ignores_peers };
         Box::pin(api.restorer.import_with_replaced(body, again, &peers, &call.scope)).await?

@@ -30,7 +30,7 @@ pub(crate) async fn undo(State(api): Api, mut call: ApiCall) -> Reply<Undone> {
     let id = BackupId::parse(&query.id)
         .ok_or_else(|| Problem::of("id", "must be the 16 digits that the cancel printed"))?;
     // The peers of a forwarded call are only this proxy.
-    let peers = FanOut::new(&api.peers, call.token_as_proxy(&api), PEER_TIMEOUT);
+    let peers = FanOut::new(&api.peers, call.token_for_peer_routes(&api), PEER_TIMEOUT);
     let scope = call.scope.clone();
     let peers = PeerCheck {
         peers: peers.for_messages(Extent::AllMessages),

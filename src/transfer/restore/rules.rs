@@ -59,7 +59,7 @@ impl Restore {
     }
 }
 
-pub(super) struct Judge {
+pub(super) struct RestoreRules {
     pub(super) goal: Goal,
     /// Whether the operator accepts that evidence may be missing. What is known still wins.
     pub(super) again: bool,
@@ -68,7 +68,7 @@ pub(super) struct Judge {
     pub(super) history_ms: i64,
 }
 
-impl Judge {
+impl RestoreRules {
     /// `endings` is merged over the group.
     pub(super) fn decide(&self, hold: &Hold, endings: &Endings) -> Verdict {
         let (own, later): (Vec<OperatorCancel>, Vec<_>) =
@@ -208,7 +208,9 @@ mod tests {
     }
 
     fn decide(goal: Goal, again: bool, hold: &Hold, endings: &Endings) -> String {
-        match (Judge { goal, again, now_ms: NOW, history_ms: 3 * HOUR }).decide(hold, endings) {
+        match (RestoreRules { goal, again, now_ms: NOW, history_ms: 3 * HOUR })
+            .decide(hold, endings)
+        {
             Verdict::Restore(restore) => format!("stamp {}", restore.stamp.time),
             Verdict::ImportAsIs => "import".into(),
             Verdict::Held => "held".into(),
