@@ -2,6 +2,7 @@
 //! stored data and of the requests between peers, so their serialized forms must not change.
 
 pub(crate) mod actor;
+pub(crate) mod distribution;
 pub(crate) mod ending;
 pub(crate) mod import_kind;
 pub(crate) mod runs;

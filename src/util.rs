@@ -8,7 +8,6 @@ pub(crate) mod continuation;
 pub(crate) mod csv_rows;
 pub(crate) mod database;
 pub(crate) mod deadline;
-pub(crate) mod distribution;
 pub(crate) mod line_reader;
 pub(crate) mod linger;
 pub mod log_limit;

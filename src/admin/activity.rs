@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::api::activity::{Activity, ActivityInterval};
 use crate::clock::EpochMs;
+use crate::domain::distribution::Distribution;
 use crate::metrics::Metrics;
-use crate::util::distribution::Distribution;
 
 /// Intervals start at multiples of this, so that those of all proxies can be added.
 const STEP_MS: i64 = 30_000;

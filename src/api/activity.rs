@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 use super::status::merge_by;
 use super::{Merge, is_default};
-use crate::util::distribution::Distribution;
+use crate::domain::distribution::Distribution;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]

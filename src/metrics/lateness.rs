@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
 
-use crate::util::distribution::Distribution;
+use crate::domain::distribution::Distribution;
 
 /// In milliseconds.
 #[derive(Debug, Clone, Default)]
