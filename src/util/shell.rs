@@ -102,6 +102,15 @@ pub(crate) fn fill_command<'a>(template: &str, value_of: impl Fn(&str) -> &'a st
     words.join(" ")
 }
 
+/// Replaces each backquoted command of `text`, and keeps the backquotes.
+pub(crate) fn replace_commands(text: &str, replace: impl Fn(&str) -> String) -> String {
+    let mut parts = Vec::new();
+    for (at, part) in text.split('`').enumerate() {
+        parts.push(if at % 2 == 1 { replace(part) } else { part.to_owned() });
+    }
+    parts.join("`")
+}
+
 /// A separate word that starts with `-` would be read as another flag.
 pub(crate) fn flag_with_value(flag: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };

@@ -3,11 +3,10 @@
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// The first has templates for `fill_command`. The others have backquotes that start no command.
-const EXEMPT: [&str; 6] = [
+const EXEMPT: [&str; 5] = [
     "api/status/codes.rs",
     "api/status/conditions.rs",
     "admin/handlers/cancel_list.rs",
-    "cli/commands/admin/render/invocation.rs",
     "cli/settings_file.rs",
     "util/shell.rs",
 ];

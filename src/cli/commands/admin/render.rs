@@ -1,7 +1,7 @@
 //! Formats admin API responses for a terminal.
 
+mod command_completer;
 mod expired;
-mod invocation;
 mod journal;
 mod overrides;
 mod status;
@@ -12,7 +12,7 @@ use std::fmt::Display;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
-use self::invocation::Invocation;
+use self::command_completer::CommandCompleter;
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{Finding, FindingKind, MatchedBy, Message, Messages, Series};
@@ -95,7 +95,7 @@ fn rule(series: &Series) -> String {
 }
 
 pub(super) fn undo_command(id: &str) -> String {
-    Invocation::current().complete(&ShellCommand::new("undo").argument(id).to_string())
+    CommandCompleter::current().complete(&ShellCommand::new("undo").argument(id).to_string())
 }
 
 /// An undo restores only the files with its id, and a peer may have saved its own under another.

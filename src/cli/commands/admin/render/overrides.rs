@@ -1,6 +1,6 @@
 //! Formats the overrides of a status, each with the command that removes it.
 
-use super::invocation::Invocation;
+use super::command_completer::CommandCompleter;
 use super::{Text, cell, json_name, named, nonzero, series_pause};
 use crate::api::series::SeriesPause;
 use crate::api::status::{ActiveOverride, OverrideKind};
@@ -14,7 +14,7 @@ pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
         return;
     }
     let (shown, others) = all.split_at(all.len().min(MAX_ROWS));
-    let invocation = Invocation::current();
+    let completer = CommandCompleter::current();
     text.line("");
     text.table(shown, |it| {
         [
@@ -23,7 +23,7 @@ pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
             ("NAME", it.name.clone()),
             ("MISSING AT", Some(it.missing_at.join(", "))),
             ("DETAILS", details(it)),
-            ("REMOVE WITH", removal(it).map(|it| invocation.complete(&it.to_string()))),
+            ("REMOVE WITH", removal(it).map(|it| completer.complete(&it.to_string()))),
         ]
     });
     text.optional("further overrides in --json", nonzero(others.len()));

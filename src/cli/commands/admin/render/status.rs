@@ -1,6 +1,6 @@
 //! Formats the response of `status`.
 
-use super::invocation::Invocation;
+use super::command_completer::CommandCompleter;
 use super::{Render, Text, journal, json_name, nonzero, overrides};
 use crate::api::status::{Condition, ConditionCode, Status};
 use crate::domain::unfinished::Unfinished;
@@ -73,11 +73,11 @@ fn render_conditions(conditions: &[Condition], text: &mut Text) {
 
 /// Its commands go to a proxy that has the condition.
 fn remedy(condition: &Condition) -> String {
-    let invocation = Invocation::current();
+    let completer = CommandCompleter::current();
     let is_local = condition.proxies.iter().any(|it| it == LOCAL);
     match condition.proxies.first().filter(|_| !is_local) {
-        Some(peer) => invocation.about_peer(peer).complete_all(&condition.remedy),
-        None => invocation.complete_all(&condition.remedy),
+        Some(peer) => completer.about_peer(peer).complete_all(&condition.remedy),
+        None => completer.complete_all(&condition.remedy),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Completes a suggested command, so that it works in the shell that ran this one.
 
-use crate::util::shell::{flag_with_value, quote};
+use crate::util::shell::{flag_with_value, quote, replace_commands};
 
 /// They select the proxy and the token.
 const CONNECTION_FLAGS: [&str; 4] = ["--admin", "--token-file", "--admin-ca", "--settings"];
@@ -9,16 +9,16 @@ const OFFLINE_COMMANDS: [&str; 2] = ["check", "send"];
 /// These act on one proxy, not on its group.
 const PROXY_COMMANDS: [&str; 4] = ["evacuate", "handoff", "journal", "peers"];
 
-/// How the user has started the program.
+/// Adds the program and the connection flags as the user has typed them.
 #[derive(Debug)]
-pub(super) struct Invocation {
+pub(super) struct CommandCompleter {
     program: String,
     flags: Vec<(&'static str, String)>,
     /// The address of the peer that the commands concern.
     peer: Option<String>,
 }
 
-impl Invocation {
+impl CommandCompleter {
     pub(super) fn current() -> Self {
         Self::of(std::env::args_os().map(|it| it.to_string_lossy().into_owned()))
     }
@@ -64,15 +64,7 @@ impl Invocation {
 
     /// Completes each backquoted command.
     pub(super) fn complete_all(&self, text: &str) -> String {
-        let mut completed = String::new();
-        for (at, part) in text.split('`').enumerate() {
-            if at % 2 == 1 {
-                completed += &format!("`{}`", self.complete(part));
-            } else {
-                completed += part;
-            }
-        }
-        completed
+        replace_commands(text, |command| self.complete(command))
     }
 }
 
@@ -83,14 +75,15 @@ mod tests {
     #[test]
     fn a_command_reaches_the_same_proxy_with_the_same_token() {
         let words = ["./proxy", "status", "--local", "--admin", "a:1", "--token-file=my token"];
-        let invocation = Invocation::of(words.into_iter().map(str::to_owned)).about_peer("b:2");
+        let completer =
+            CommandCompleter::of(words.into_iter().map(str::to_owned)).about_peer("b:2");
         assert_eq!(
-            invocation.complete_all("Run `resume T`, or `check`."),
+            completer.complete_all("Run `resume T`, or `check`."),
             "Run `./proxy resume T --admin a:1 --token-file 'my token'`, or `./proxy check`."
         );
-        assert!(invocation.complete("redirect -- -x off").ends_with("'my token' -- -x off"));
+        assert!(completer.complete("redirect -- -x off").ends_with("'my token' -- -x off"));
         assert_eq!(
-            invocation.complete("handoff"),
+            completer.complete("handoff"),
             "./proxy handoff --token-file 'my token' --admin b:2"
         );
     }
