@@ -39,9 +39,14 @@ export const SEVERITIES = {
 
 const ALREADY_REDIRECTED = "A redirect is already in effect. Restore the broker if you can.";
 
-/** These replace a remedy that is in effect, or that a team cannot apply. @type {Text[]} */
+/**
+ * These replace a remedy that is in effect, that needs a journal, or that a team cannot apply.
+ * They lack the command of a button.
+ * @type {Text[]}
+ */
 const SUBSTITUTE_REMEDIES = [
   ALREADY_REDIRECTED,
+  "Start it, or make its brokerIP1 reachable from the proxy. If it is lost for good, redirect its messages.",
   "Ask the operator of the proxy.",
   "Stop its producer, cancel messages, or ask the operator of the proxy to raise the quota.",
 ];
@@ -150,7 +155,8 @@ function wholeCommand(command, admin) {
 
 /** @param {Condition} condition */
 function remedy(condition) {
-  const substitute = SUBSTITUTE_REMEDIES.find((it) => it === condition.remedy);
+  const english = condition.remedy.replaceAll(COMMAND_OF_BUTTON, "");
+  const substitute = SUBSTITUTE_REMEDIES.find((it) => it === english);
   const text = substitute ? t(substitute) : conditionTexts(condition).remedy;
   const parts = text.replaceAll(COMMAND_OF_BUTTON, "").split("`");
   const admin = adminAddress(condition);

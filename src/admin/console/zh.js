@@ -109,6 +109,8 @@ export const zh = {
   "Set a quota": "设置配额",
   "Change quota": "修改配额",
   "A redirect is already in effect. Restore the broker if you can.": "重定向已生效。如有可能，请恢复该 Broker。",
+  "Start it, or make its brokerIP1 reachable from the proxy. If it is lost for good, redirect its messages.":
+    "请启动它，或确保定时代理能访问它的 brokerIP1。如果它已永久丢失，请重定向其消息。",
   "Reset quota": "重置配额",
   "Pending messages": "待投递消息数",
   "The quota applies to each proxy until you reset it. Delayed sends beyond it are rejected.":

@@ -9,13 +9,16 @@ use crate::api::status::ConditionCode::{
 };
 use crate::api::status::{Cause, Condition, ConditionParams, Severity};
 use crate::clock::since_boot;
-use crate::overrides::Overrides;
+use crate::overrides::{Overrides, redirect_command};
 use crate::upstream::broker_metadata::{MasterHealth, UsedClusters};
 
 type Masters = BTreeMap<String, MasterHealth>;
 
 /// The console translates it by its text.
 const ALREADY_REDIRECTED: &str = "A redirect is already in effect. Restore the broker if you can.";
+/// Likewise. Its command follows after a colon.
+const REDIRECT_WITHOUT_JOURNAL: &str = "Start it, or make its brokerIP1 reachable from the proxy. \
+     If it is lost for good, redirect its messages";
 
 /// Appends the broker conditions to `all`, which must already have the other conditions. `causes`
 /// supplies the `redirect` hint for a broker without a master. `journaled` has the masters of the
@@ -55,8 +58,8 @@ pub(super) fn add(
     demote_unused_clusters(all, masters, journaled);
 }
 
-/// Replaces each remedy that advises a redirect which is in effect.
-pub(super) fn drop_applied_remedies(
+/// Replaces each remedy that advises a redirect which is in effect, or a needless `--force`.
+pub(super) fn adapt_redirect_remedies(
     all: &mut [Condition],
     overrides: &Overrides,
     has_journal: bool,
@@ -72,6 +75,9 @@ pub(super) fn drop_applied_remedies(
         };
         if is_applied {
             ALREADY_REDIRECTED.clone_into(&mut condition.remedy);
+        } else if condition.code == BrokerUnreachable && !has_journal {
+            let command = redirect_command(broker, "NEW_BROKER");
+            condition.remedy = format!("{REDIRECT_WITHOUT_JOURNAL}: `{command}`.");
         }
     }
 }
@@ -136,11 +142,13 @@ mod tests {
         overrides.set("forced", Override::ForcedRedirect("new".into()), 1);
         let remedy = |broker: &str, has_journal: bool| {
             let mut all = [BrokerUnreachable.about(ConditionParams::of_broker(broker))];
-            drop_applied_remedies(&mut all, &overrides, has_journal);
+            adapt_redirect_remedies(&mut all, &overrides, has_journal);
             all[0].remedy.clone()
         };
         assert!(remedy("other", true).contains("`redirect other NEW_BROKER --force`"));
         assert!(remedy("plain", true).contains("`redirect plain NEW_BROKER --force`"));
+        assert!(remedy("other", false).ends_with("its messages: `redirect other NEW_BROKER`."));
+        assert!(remedy("a|b", false).ends_with("`redirect 'a|b' NEW_BROKER`."));
         assert_eq!(remedy("plain", false), ALREADY_REDIRECTED);
         assert_eq!(remedy("forced", true), ALREADY_REDIRECTED);
     }

@@ -121,7 +121,7 @@ impl StatusService {
         let journaled = self.journal.as_ref().map(|it| it.served_masters()).unwrap_or_default();
         broker_conditions::add(&mut all, &masters, &journaled, causes);
         self.health_history.lock().last_outages.carry_over(&mut all, &masters);
-        broker_conditions::drop_applied_remedies(&mut all, &overrides, self.journal.is_some());
+        broker_conditions::adapt_redirect_remedies(&mut all, &overrides, self.journal.is_some());
         self.health_history.lock().demote_transient(&mut all, since_boot());
         if scope.is_limited() {
             all = all.into_iter().filter_map(|it| team_view::visible(it, scope)).collect();

@@ -44,6 +44,16 @@ fn one_count_heads_the_problems_and_a_remedy_without_a_button_is_a_whole_command
     let admin = &console.proxies[0].admin;
     let command = format!("rocketmq-timer-proxy journal --acknowledge-loss 'a|b' --admin {admin}");
     assert_eq!(texts, json!(["2 个问题", command]));
+
+    let without_journal = console.page.run(
+        "const { conditionList } = await import('/console/conditions.js');
+         const code = 'broker-unreachable';
+         const remedy = 'Start it, or make its brokerIP1 reachable from the proxy. ' +
+           'If it is lost for good, redirect its messages: `redirect x NEW_BROKER`.';
+         const all = [{ id: code, code, severity: 'page', params: { broker: 'x' }, remedy }];
+         return conditionList(all).querySelector('.remedy').textContent",
+    );
+    assert!(without_journal.as_str().unwrap().ends_with("请重定向其消息。"), "{without_journal}");
     console.finish();
 }
 

@@ -148,6 +148,8 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
             && status["conditions"][0]["code"] == "broker-unreachable"
     };
     let status = status_when(&proxy, "the broker to be reported down", is_reported).await;
+    let advice = status["conditions"][0]["remedy"].as_str().unwrap();
+    assert!(advice.ends_with("`redirect broker-a NEW_BROKER`."), "{advice}");
     let summary = status["says"].as_str().unwrap();
     assert!(
         summary.starts_with(
