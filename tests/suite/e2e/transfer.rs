@@ -42,8 +42,12 @@ async fn repeated_import_holds_each_exported_message_once() {
     let orders = (0..7).map(|n| order(n, "close", 60_000 * (n + 1))).collect();
     hold_all(&mut source.client().await, orders).await;
 
+    // Without peers, there is no note on them.
+    let (_, output, code) = run_cli(&source, &["export", "--local"]).await;
+    assert!(!output.contains("peers") && code == Some(0), "{output}");
     let (mut file, output, code) = run_cli(&source, &["export"]).await;
     assert!(output.contains("7 messages") && code == Some(0), "{output}");
+    assert!(!output.contains("peers"), "{output}");
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("timers.jsonl");
     std::fs::write(&path, &file).unwrap();
