@@ -5,13 +5,16 @@ mod load;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::process::Command;
+
+use test_support::command::Output;
 
 use self::load::{Load, NAMED_PREFIX, Outcome, Step};
 use super::Test;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::journal::names::audit::audit;
-use crate::journal::names::sender::{NamedSender, named};
+use crate::journal::names::sender::{NamedSender, named, unnamed};
 use crate::journal::names::series::series;
 use crate::journal::{A, B, Group, Side, TOPIC};
 use crate::ledger::audit::DUE_TIMESTAMP;
@@ -19,7 +22,7 @@ use crate::model::Model;
 use crate::releases;
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Kind, Setup};
+use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::Record;
 use crate::wire::response::{NOT_CANCELLED, OK};
 
@@ -120,6 +123,45 @@ impl Upgrade<'_> {
         }
     }
 
+    /// Runs this build's `find` and `export` at each proxy of a mixed pair.
+    fn check_commands(&self, new: Side) {
+        let old = 1 - new;
+        let keys = ["held-at-a", "held-at-b"];
+        let ids = [A, B].map(|side| {
+            let mut message = unnamed(HOUR);
+            message.properties.remove("KEYS");
+            message.set("UNIQ_KEY", keys[side]);
+            let response = NamedSender::new(self.group).send(side, Kind::Single, &[message]);
+            assert_eq!(response.code, OK, "{response:?}");
+            response.get("msgId").to_owned()
+        });
+        let run = |at: Side, arguments: &[&str]| {
+            let mut command = Command::new(&self.group.members[new].settings.binary);
+            command.args(arguments).args(["--admin", &self.group.members[at].endpoint.admin]);
+            Output::of(&mut command)
+        };
+        for at in [old, new] {
+            let found = run(at, &["find", keys[1 - at], "--topic", TOPIC]);
+            assert!(found.succeeded() && found.stdout.contains("pending"), "{found:?}");
+        }
+
+        let whole = run(new, &["export"]);
+        assert!(whole.succeeded(), "{}", whole.stderr);
+        assert!(keys.iter().all(|key| whole.stdout.contains(key)), "{}", whole.stderr);
+        // Release 0.6.0 exports only its own messages.
+        let part = run(old, &["export"]);
+        assert_eq!(part.code, Some(1), "{}", part.stderr);
+        assert!(part.stderr.contains("upgrade it, or add --local"), "{}", part.stderr);
+        assert!(part.stdout.contains(keys[old]), "{}", part.stderr);
+        assert!(part.stdout.trim_end().ends_with(r#""complete":false}"#), "{}", part.stderr);
+
+        // The ledger does not know them.
+        for id in ids {
+            let response = self.group.api(new, "DELETE", &format!("timers/{id}"), "");
+            assert_eq!(response.status, 200, "{response:?}");
+        }
+    }
+
     fn cancel_series(&self) {
         let mut sender = NamedSender::new(self.group);
         for name in &self.series {
@@ -180,6 +222,7 @@ fn upgrade(storage: Storage, [first, second]: [Side; 2]) {
     let mut upgrade = Upgrade { storage, group, broker, load: &load, series, downtimes, old_stops };
     upgrade.use_both();
     upgrade.restart(first);
+    upgrade.check_commands(first);
     // The last release takes over from this build, and then this build from it.
     upgrade.restart(first);
     upgrade.restart(second);
