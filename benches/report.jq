@@ -1,132 +1,140 @@
-# Formats several `bench --json` reports of one machine as docs/reference/benchmarks.md. Called by compare.sh.
+# Formats the reports of parts.sh as docs/reference/benchmarks.md. Called by compare.sh.
 
-include "format";
+include "figures";
 
-def distinct: reduce .[] as $item ([]; if index([$item]) then . else . + [$item] end);
-
-# One figure of a scenario, with a row per case and a column per subject.
-def table($heading; $figure):
-    (map(.subject) | distinct) as $subjects | . as $rows
-    | "| \($heading) | \($subjects | join(" | ")) |",
-      "|---|\($subjects | map("---|") | add)",
-      (map(.case) | distinct | .[] as $case
-          | $subjects | map(. as $subject | [$rows[] | select(.case == $case and .subject == $subject)][0].figures[$figure].median | short)
-          | "| \($case) | \(join(" | ")) |"),
-      "";
-
-def significant: if . == 0 then . else places(1 - (log10 | floor)) end
-    | tostring | if test("^[1-9]$") then . + ".0" elif test("^0\\.0*[1-9]$") then . + "0" else . end;
-def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "–" end;
-
-def ratios:
-    "| Comparison | Ratio | 95% interval | Pairs | Control |", "|---|---|---|---|---|",
-    (.[] | select(.pairs)
-        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
+def line: "| \(join(" | ")) |";
+# A table of the input rows. `row` gives a row's cells, without the steal time.
+def table($headings; row):
+    ($headings + ["Steal time"] | line, "|" + (map("---|") | add)),
+    (.[] | [row, ([.steal_percent, .failed.steal_percent // empty | "\(short)%"] | join("; "))] | line),
     "";
 
-def orders:
+def is_stock: .subject == "stock";
+def seconds: .arguments | capture("--duration (?<it>[0-9]+)s").it;
+def requests:
+    if .arguments | contains("--load unnamed") then "no cancels"
+    elif is_stock or (.arguments | contains("--mix keys")) then "by unique key"
+    else "by name" end;
+# The p50, p99, p99.9 and maximum of one kind of request.
+def times($name): [cell($name + ("_p50", "_p99", "_p999", "_most") + "_ms")] | join(" / ");
+def lateness: cells(["late_p99_ms", "direct_late_p99_ms"]);
+# The proxies' and the brokers' CPU time per order.
+def cpu:
+    if is_stock then null, figure("cpu_us_per_order") else figure("cpu_us_per_order"), .brokers_cpu_us / figure("messages") end
+    | if . then "\(short) µs" else short end;
+
+def setups:
+    "| Setup | What runs |", "|---|---|",
+    "| stock 5.5.0 | One broker with its RocksDB timer store, and no proxy. It has the default flush mode, so it responds before it syncs. |",
+    "| **one proxy (default)** | One proxy with its default settings, in front of a stock 4.9.7. It responds once a message is synced and in the journal. |",
+    "| one proxy, no journal | The same, with `--journal=false`. |",
+    "| pair, 5 ms per sync | Two proxies that stand by for each other and share the load, in front of a stock 4.9.7 `SYNC_MASTER` and its slave. Their disks are modelled cloud SSDs. |",
+    "";
+
+def steady:
     "## Steady order timeouts", "",
-    "Named orders of 512 bytes arrive at a fixed rate. Nine in ten are cancelled after 2 to 40 s, and the others are delivered.",
-    "A row has a stub broker unless it names a stock one, and starts empty unless it names pending messages.",
-    "Times are in milliseconds: p50 / p99 / p99.9 / maximum.", "",
-    "| Setup | Load | Refused | Holds | Cancels | Control | p99 lateness; of a direct send |", "|---|---|---|---|---|---|---|",
-    (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
-        | "\(.refused + .refused_cancels | short) | \(times("hold")) | \(times("cancel")) | \(times("control")) | \(lateness) |")),
-    "",
-    "- The control is one hold without a name for every four orders, on the same connections. It is due in 30 minutes.",
-    "- Of the cancelled orders, 20% are due in 4 minutes, 70% in 30 minutes and 10% within a year. In a wide mix, half are due in 4 minutes and half within a year.",
-    "- Cancels that would fall after the end of a run are not sent. So a run of 60 s cancels only six orders in ten.",
-    "- A latency counts from the time for which the request was scheduled. Each row is one run.",
-    "- With the stub broker, the proxy's clock is set so that a checkpoint falls into the middle of the run.",
-    "- Slow disks are modelled by `benches/slow_disk.c`, which delays syncs but not reads. They have 3,000 IOPS and 100 MB/s. The hard disk has 150 IOPS and 8 ms per sync.",
-    "- Stock 5.5.0 gets cancels by unique key, and delays of up to two days. It responds before it syncs, and delivers up to a second early.", "";
-
-def other_results:
-    def figure($scenario; $subject; $name): [.[$scenario][] | select(.subject == $subject)][0].figures[$name].median | short;
-    "Other results, with a million messages pending where that matters:", "",
-    "| Measurement | Result |", "|---|---|",
-    "| memory with all messages pending, MiB | \(figure("pending"; "proxy"; "memory_mib")) |",
-    "| startup after kill -9, s | \(figure("pending"; "proxy"; "start_s")) |",
-    "| p99 lookup by key, ms | \(figure("pending"; "proxy"; "find_p99_ms")) |",
-    "| exported messages per second | \(figure("pending"; "proxy"; "exported_per_s")) |",
-    "| imported messages per second | \(figure("pending"; "proxy"; "imported_per_s")) |",
-    "| bulk cancels per second | \(figure("pending"; "proxy"; "bulk_cancels_per_s")) |",
-    "| p99 lateness of another topic during a uniform burst, ms | \(figure("mixed"; "proxy + 4.9.7"; "other_topic_late_p99_ms")) |",
-    "| latency added by relaying, 4 x 16 in flight, µs | \(figure("relay"; "proxy"; "added_p50_us")) |", "";
-
-def names:
-    "Replaces by name per second, with 32 in flight, beside the holds without a name:", "",
-    "| Workload | Holds | Replaces | First tenth | Last tenth | Memory, MiB | Disk afterwards, MiB | Plus history and cancel records, MiB |", "|---|---|---|---|---|---|---|---|",
-    (.[] | [.figures | .plain_holds_per_s, .accepted_per_s, .first_tenth_per_s, .last_tenth_per_s, .memory_mib, .after_mib, {median: (.history_mib.median + .cancel_records_mib.median)} | .median | short] as $cells
-        | "| \(.case) | \($cells | join(" | ")) |"),
+    "Orders arrive at a fixed rate for \(.[0] | seconds) s, after a warm-up. The rows that cancel by unique key get the same requests.",
+    "Sends and cancels show p50 / p99 / p99.9 / maximum.", "",
+    table(["Setup", "Orders per second", "Cancels", "Send latency", "Cancel latency", "Refused", "p99 lateness; of a direct send", "CPU per order: proxies", "CPU per order: brokers"];
+        .setup, (rate | short), requests, times("hold"), times("cancel"), (refused | short), lateness, cpu),
+    "- Nine orders in ten are to be cancelled, within two thirds of a run's length. The others are delivered in that time.",
+    "- Cancels that would fall after the end of a run are not sent, so \(.[0] | 100 * figure("cancels") / figure("messages") | round)% of the orders were cancelled.",
+    "- Of the cancelled orders, 20% are due in 4 minutes and 70% in 30 minutes. The rest are due within two days, or within a year if they have names.",
+    "- For every four orders there is one more delayed send, and for every ten a direct send. The CPU time per order includes them.",
+    "- A direct send has no delay and bypasses the proxy. Its lateness is that of the machine and the broker.",
+    "- An order costs the sum of both CPU columns. Behind a proxy, the brokers' time includes the journal, and the load generator's reading of the delivered messages.",
+    (.[] | select(is_stock)
+        | "- Stock 5.5.0 delivered \(cell("early")) messages before their due time, and \(cell("missing")) were still missing 2 s after the run. A run fails if a proxy has one of either."),
     "";
 
-# The tables of the cancel scenario.
-def cancel:
-    "Requests per second with 32 in flight and 64-byte bodies, and in parentheses the CPU time of each in µs. Cancelled messages are picked at random, and are due in an hour to a year, or to two days on the stock broker. \"Recent\" ones were sent within the last seconds. With a peer, each proxy has half of the messages, and one gets all requests. The stock broker has `timerRocksDBEnable=true` and `timerStopEnqueue=true`; it neither syncs a cancel nor reports its outcome, and indexes after it responds.", "",
-    "| Subject | Pending | Holds | Cancels by key, HTTP | The same, recent | Cancels from a client | Replaces of 1,000 names |", "|---|---|---|---|---|---|---|",
-    (.[] | select(.case | endswith(" in flight"))
-        | [.figures | [.accepted_per_s, .cpu_us_per_hold], [.http_cancels_per_s, .cpu_us_per_http_cancel], [.recent_cancels_per_s, .cpu_us_per_recent_cancel], [.client_cancels_per_s, .cpu_us_per_client_cancel], [.replaces_per_s, .cpu_us_per_replace]
-            | if .[0] then "\(.[0].median | short) (\(.[1].median | short))" else "–" end] as $cells
-        | "| \(.subject) | \(.case | split(" ")[1]) | \($cells | join(" | ")) |"),
-    "",
-    "Milliseconds to cancel the one pending message of a key, one request at a time. The first request passes the index entry of each earlier message once.", "",
-    "| Key | First request | Median of 300 | Median with a fresh key |", "|---|---|---|---|",
-    (.[] | select(.case | startswith("a key"))
-        | "| \(.case) | \([.figures | .reused_key_first_ms, .reused_key_p50_ms, .fresh_key_p50_ms | .median | short] | join(" | ")) |"),
-    "";
+# The best run of one search, with the next higher one as `failed`. If none is sustained, the lowest run.
+def search_result:
+    (map(select(is_sustained)) | max_by(rate)) as $best
+    | if $best then $best + {failed: (map(select(rate > ($best | rate))) | min_by(rate))} else min_by(rate) end;
 
-# The tables of the journal scenario.
-def journal:
-    "Delayed sends accepted per second on a stock 4.9.7 `SYNC_MASTER` with one slave. Here \"proxy\" has `--journal`, and \"stock levels\" sends delay level 18 directly to the master. Only code 0 counts.", "",
-    (map(select(.case | endswith(" in flight")) | .case |= rtrimstr(" in flight")) | table("In flight"; "accepted_per_s")),
-    (.[] | select(.case | startswith("standby")) | .figures
-        | "At \(.accepted_per_s.median | short) holds and \(.cancelled_per_s.median | short) cancels per second, a standby lags by \(.lag_p99_ms.median | short) ms at p99 and by \(.lag_most_ms.median | short) ms at most.", ""),
-    "Takeover by a standby. Times start at `kill -9` of the owner and include the wait for its lease to expire. Memory is the standby's peak. The handback counts from the owner's start on its directory.", "",
-    "| Takeover | First delivery, s | First cancel, s | Slowest later cancel, s | Role `owner`, s | Handback, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|---|---|---|",
-    (.[] | select(.case | contains(" takeover"))
-        | [.figures | .first_delivery_s, .first_cancel_s, .slowest_cancel_s, .loaded_s, .handback_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
-        | "| \(.case | sub(" takeover"; "")) | \($cells | join(" | ")) |"),
-    "";
+def sustained:
+    "## Sustained rates", "",
+    "A rate of these orders is sustained if, for \(.[0] | seconds) s, none is refused or missing, and sends and cancels have a p99 under 100 ms.",
+    "A search has at most four runs. The limit is between the two rates, or was not reached if no rate failed.",
+    "The proxies are first sent a million messages that stay pending, and the stock broker none.", "",
+    table(["Setup", "Cancels", "Orders per second", "Lowest failed rate", "p99 send; cancel", "p99 lateness; of a direct send", "CPU per order: proxies", "CPU per order: brokers"];
+        .setup, requests,
+        if is_sustained then (rate | short), (.failed | if . then rate else . end | short) else "none", (rate | short) end,
+        cells(["hold_p99_ms", "cancel_p99_ms"]), lateness, cpu),
+    "A second steal time is that of the failed run.",
+    "The CPU time per order depends on the rate, so compare the setups by the [steady orders](#steady-order-timeouts).", "";
 
-(map(.parts) | add) as $parts
-# Every report counts early and lost messages; a run with any writes no page.
-| (map(.bars[]) | distinct) as $bars
-| .[0]
-| "# Benchmarks", "",
-  "The [capacity benchmarks](capacity-benchmarks.md) have the highest rates, overload and ten million pending messages.", "",
-  ($parts.orders | orders),
-  "## Ratios", "",
-  "![Each ratio of the next table, with its interval](\($chart))", "",
-  ($bars | ratios),
-  "## Results", "",
-  "These figures depend on the machine and its load. Compare them only within a row.", "",
-  "Delayed sends accepted per second. \"1 x 32\" is one connection with 32 requests in flight, as in a Java application with 32 sending threads.", "",
-  (($parts.hold | map(select(.case | contains("in batches") | not) | .case |= split(" in flight")[0]))
-      + ($parts.sustained | map(.case |= sub(" in flight,"; ", sustained for")))
-      | table("In flight"; "accepted_per_s")),
-  "Seconds until the last message of a burst is stored by the broker:", "",
-  ($parts.mixed | table("Burst"; "last_after_s")),
-  ($parts.cancel | cancel),
-  ($parts.names | names),
-  ($parts.journal | journal),
-  ($parts | other_results),
-  "## Where the proxy is behind", "",
-  ($bars | map(select((.what | contains("hold rate")) and .interval and .interval[1] < 1) | .why // empty) | distinct | "- \(.[])"),
-  "- At the peak rate, a cancel is slower than at a stock 5.5.0, which neither looks the message up nor syncs before it responds.",
-  "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
-  "## Method", "",
-  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
-  "- Machine: \(machine). Brokers, proxy and load generator share it, over loopback.",
-  "- \"proxy\" is a \($linkage) binary of version \(.version), with `--flush sync`, no scrubbing and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
-  "- \"stock 5.3.3\" has the default flush mode, so it acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers have a heap of 2 GiB and commit log files of 64 MiB, and are warmed up first.",
-  "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So these rates are peak rates, and periodic work can fall into another subject's turn.",
-  "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
-  "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
-  "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
-  "- A sustained turn is long, so its rate includes the background work done meanwhile. Each turn has a new proxy, and its messages share one due time.",
-  "- Bursts and sustained turns take seconds, so they get only seven and nine pairs.",
-  "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
-  "- A direct send has no delay and bypasses the proxy, during the same run. Its lateness is that of the machine and the broker.",
-  "- Where messages are delivered, the run fails if the proxy delivers one early or not at all. Lateness at a stock broker comes from its store time, in whole milliseconds.",
-  (.notes[] | "- Note: \(.)")
+def overload:
+    "## Overload", "",
+    "One topic is offered three rates, for \(.[0] | seconds) s each. Another topic gets 200 orders a second meanwhile.", "",
+    table(["Setup", "Cancels", "Orders sent per second", "Confirmed per second: orders; with cancels", "Rejected; unconfirmed", "Slowest rejection", "Other topic: failed; p99", "p99 of a relayed send; of a direct one", "p99 lateness", "p99 afterwards"];
+        .setup, requests, cell("sent_per_s"), cells(["confirmed_per_s", "confirmed_requests_per_s"]), cells(["refused", "unconfirmed"]),
+        cell("rejected_most_ms"), cells(["other_topic_failed", "other_topic_p99_ms"]), cells(["relayed_p99_ms", "direct_p99_ms"]),
+        cell("late_p99_ms"), cell("recovered_p99_ms")),
+    "- The second and third rate are two and four times the first. Less is sent if the connections are not read, or if the generator is too slow.",
+    "- A rejected request got code 2. An unconfirmed one got neither that nor code 0 within 3 s, and may have been stored.",
+    "- Relayed sends have no delay, and use the flood's connections. A negative lateness is an early delivery.",
+    "- \"Afterwards\" starts 2 s after the flood, at half of the first rate.",
+    "- The steal time covers all three rates.", "";
+
+def backlog:
+    "## A large backlog", "",
+    "The messages have one key each, and nearly all are due on the next day and have no name.",
+    "Memory and disk space are read shortly after the last send. The proxy is then killed, and started with its files evicted from the page cache.", "",
+    table(["Setup", "Pending messages", "Memory without the page cache, MiB", "Disk space, MiB", "Start until ready, s"];
+        .setup, (.pending, .memory_kib / 1024, .disk_kib / 1024 | short), (.start_ms / 1000 | places(2) | tostring));
+
+def burst:
+    "## A burst", "",
+    "All messages are due at once, and were accepted seconds before.", "",
+    table(["Setup", "Messages", "Until the broker has stored the last, s", "Deliveries per second"];
+        .setup, (.case | split(" ")[0]), cell("last_after_s"), cell("drained_per_s"));
+
+def relay:
+    "## Sends without a delay", "",
+    "The default setup relays them. \"4 x 16\" is four connections with 16 sends in flight on each.",
+    "The two paths take turns of at most 250 ms, and the figures are the medians of those turns.", "",
+    table(["In flight", "Path", "Median latency, µs", "Added by the proxy, µs", "Sends per second"];
+        (.case | split(" in flight")[0]), if .subject == "direct" then "direct" else "through the proxy" end,
+        cell("answer_p50_us"), cell("added_p50_us"), cell("sends_per_s"));
+
+def takeover:
+    "## Takeover", "",
+    "A proxy is killed, and its standby takes over. They have local disks, and a stock 4.9.7 `SYNC_MASTER` with its slave.",
+    "Times are in seconds from the `kill -9`, and include the wait for the lease to expire. The handback counts from the owner's restart.", "",
+    table(["Pending messages", "First delivery", "First cancel", "Role `owner`", "Handback", "Peak memory of the standby, MiB"];
+        (.case | split(" ")[2]), cell("first_delivery_s", "first_cancel_s", "loaded_s", "handback_s"),
+        ([figure("memory_before_mib", "memory_during_mib")] | max | short));
+
+def method:
+    def all_of(value): map(value) | unique | join(" and ");
+    "## Method", "",
+    "`benches/compare.sh` writes this page. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
+    "- Machine: \(all_of(.machine // empty | "\(.cpu), \(.cores) cores, \(.memory_mib / 1024 | round) GiB, Linux \(.kernel)")). Brokers, proxies and load generator share it, over loopback.",
+    "- The proxy is a \(all_of(.build.linkage)) binary of version \(all_of(.version // empty))."
+        + (map(.build.hash) | unique | if length > 1 then " The rows come from \(length) builds of it." else "" end),
+    "- Brokers have a heap of 2 GiB and commit log files of 64 MiB. Stock 5.5.0 has `timerRocksDBEnable=true` and `timerStopEnqueue=true`.",
+    "- `benches/slow_disk.c` models the pair's disks: 5 ms per sync, 3,000 IOPS and 100 MB/s. It does not delay reads, or the brokers.",
+    "- At a fixed rate, a latency counts from the time for which the request was scheduled.",
+    "- Lateness is the time from the due time to the broker's store time, which is in whole milliseconds.",
+    "- Steal time is the share of the CPU time that a host withholds from a virtual machine. It raises latencies and lowers rates.",
+    (map(.notes[]?) | unique[] | "- Note: \(.)");
+
+def rows($prefix; $scenario): map(select(.part | startswith($prefix)) | .parts[$scenario][]?);
+# The rows of each part, in the order of the parts.
+def searches: . as $reports
+    | reduce (.[].part | select(startswith("sustained"))) as $part ([]; . - [$part] + [$part])
+    | map(. as $part | $reports | rows($part; "orders"));
+
+"# Benchmarks", "",
+"An *order* is a delayed message that is usually cancelled before it is due. Bodies have 512 bytes.",
+"Each row is one run, and times are in milliseconds, unless stated.", "",
+setups,
+(rows("steady"; "orders") | steady),
+(searches | map(search_result) | sustained),
+(rows("overload"; "overload") | overload),
+(rows("backlog"; "backlog") | backlog),
+(rows("burst"; "storm") | map(select(.subject == "proxy alone")) | burst),
+(rows("burst"; "relay") | map(select(.case | endswith("to targets"))) | relay),
+(rows("journal"; "journal") | map(select(.case | contains(" takeover"))) | takeover),
+method

@@ -15,7 +15,7 @@ lint_scripts() {
     linters=$(client_dir lint)
     say "Linting the shell scripts and the test programs"
     shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/{kubernetes,vm}/*.sh \
-        tests/{manual,walkthrough,vm/guest}/*
+        tests/{manual,walkthrough,vm/guest}/* benches/*.sh
     lint_deployment
     cc -fsyntax-only -Wall -Wextra -Werror benches/*.c tests/portable/*.c tests/{combination,support}/*/*.c
     rustfmt --check --edition 2024 tests/fuzz/main.rs

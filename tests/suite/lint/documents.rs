@@ -11,7 +11,8 @@ fn readme_figures_match_the_benchmarks() {
     let measured = table_after(&benchmarks, "## Steady order timeouts").into_iter().map(|row| {
         let [rate, lateness] = [row[1], row[6]].map(|it| it.split(['/', ';']).next().unwrap());
         let [send, cancel] = [row[3], row[4]].map(|it| it.split(" / ").nth(1).unwrap());
-        format!("{rate} | {send} ms | {cancel} ms | {lateness} ms")
+        // A README may go on with the page's further columns, which are the CPU times.
+        format!("{rate} | {send} ms | {cancel} ms | {lateness} ms | {} |", row[7..].join(" | "))
     });
     let measured = Vec::from_iter(measured);
     for readme in ["README.md", "README.zh-CN.md"] {
@@ -19,7 +20,9 @@ fn readme_figures_match_the_benchmarks() {
         let rows = table_after(&text, "(docs/reference/benchmarks.md#steady-order-timeouts)");
         assert!(rows.len() >= 2, "{readme}");
         for row in rows {
-            assert!(measured.contains(&row[1..].join(" | ")), "{readme}: {row:?} is outdated");
+            let figures = format!("{} |", row[1..].join(" | "));
+            let is_measured = measured.iter().any(|it| it.starts_with(&figures));
+            assert!(is_measured, "{readme}: {row:?} is outdated");
         }
     }
 }
