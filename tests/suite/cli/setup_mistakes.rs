@@ -8,6 +8,8 @@ use crate::support::http::blocking_request;
 use crate::support::peer::{Act, Reply};
 use crate::support::ports::ReservedPorts;
 
+const RUNTIME_INFO_OF_2017: &str = r#"{"table":{"bootTimestamp":"1500000000000","runtime":"[ 0 days, 0 hours, 1 minutes, 2 seconds ]"}}"#;
+
 /// Each backend gets two connections in turn. With one, two proxies that sample at the same
 /// interval could each reach the same backend every time.
 fn add_backend(balancer: &FaultRelay, backend: &str) {
@@ -123,9 +125,7 @@ fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
     let port = ReservedPorts::new(3);
     host.broker.script(|seen| match seen.code() {
         26 => Act::Reply(Reply::body("brokerName=broker-a\nmessageDelayLevel=1s\n")),
-        _ => Act::Reply(Reply::body(
-            r#"{"table":{"bootTimestamp":"1500000000000","runtime":"[ 0 days, 0 hours, 1 minutes, 2 seconds ]"}}"#,
-        )),
+        _ => Act::Reply(Reply::body(RUNTIME_INFO_OF_2017)),
     });
     host.set("BROKER_MAP", &format!("broker-x:0={}", port.first + 2));
     let _proxy = host.start();
@@ -134,6 +134,20 @@ fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
         let status = await_status(&host, |status| status.contains(problem));
         assert_eq!(severity_of(&status, "settings"), "ticket");
     }
+}
+
+#[test]
+fn check_reads_the_clock_of_a_broker_with_the_account() {
+    const PROBLEM: &str = "the local clock differs";
+    let host = Host::new();
+    host.broker.script(|seen| match seen.code() {
+        26 => Act::Reply(Reply::body("brokerName=broker-a\nmessageDelayLevel=1s\n")),
+        28 if seen.ext("AccessKey").is_empty() => Act::Reply(Reply::code(1)),
+        _ => Act::Reply(Reply::body(RUNTIME_INFO_OF_2017)),
+    });
+    assert!(!host.expect("check", 0, "0 failures").contains(PROBLEM));
+    host.write("secret", "secret-of-the-proxy");
+    host.expect("check --access-key=timer-proxy --secret-key-file=secret", 0, PROBLEM);
 }
 
 #[test]

@@ -132,11 +132,14 @@ fn describe_failure(err: &anyhow::Error, options: &ConnectOptions) -> String {
 }
 
 async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
-    let Checker { report, settings, unsigned, .. } = checker;
+    let Checker { report, settings, signed, unsigned } = checker;
     let subject = format!("broker {name} at {address}");
     let result = async {
         let client = connect(address, unsigned).await?;
-        let response = ask(&client, GET_BROKER_RUNTIME_INFO, &[]).await?;
+        // With ACL, the clock needs an account. ACL 2.0 can remember that for the whole connection.
+        let clock_client =
+            if signed.account.is_some() { connect(address, signed).await? } else { client.clone() };
+        let response = ask(&clock_client, GET_BROKER_RUNTIME_INFO, &[]).await?;
         // Before the next request, whose duration would count as a difference between the clocks.
         let clock = check_clock(&subject, &response.body, SystemClock::new().wall_ms());
         let request = broker_config::unsigned_request(GET_BROKER_CONFIG);
