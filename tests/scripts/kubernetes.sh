@@ -135,7 +135,7 @@ test_upgrade() {
     stop_clients
     ! grep -E -m 5 '^error|^request .* false$' "$WORK"/Rolling?.log || fail "these sends have failed"
     [[ $("${tokens[@]}") == "$before" ]] || fail "the upgrade has changed the token"
-    run timer-proxy-0 send --topic Renewals --delay 700d
+    run timer-proxy-0 send --topic Renewals --delay 700d --keys renewal
     expect_only_kept_messages timer-proxy-1
     kubectl get prometheusrule timer-proxy -o 'jsonpath={.spec}' | "$CACHE/promtool/usr/bin/promtool" check rules /dev/stdin
     kubectl get configmap timer-proxy-dashboard -o json | jq -j '.data[]' | cmp - "$ROOT/deploy/monitoring/grafana.json"
@@ -143,8 +143,7 @@ test_upgrade() {
 
 test_lost_volume() {
     say "Killing a pod, and deleting its volume"
-    kubectl patch pvc timers-timer-proxy-0 -p 'metadata: {finalizers: null}'
-    kubectl delete pvc timers-timer-proxy-0 --timeout 30s
+    delete_claim timer-proxy-0
     remove_pod timer-proxy-0
     await_rollout timer-proxy
     expect_only_kept_messages timer-proxy-0
@@ -224,22 +223,51 @@ YAML
     run balanced-1 check
 }
 
+# secret_value SELECTOR: of the Secret and the key that this JSON object names.
+secret_value() {
+    kubectl get secret "$(jq -r .name <<<"$1")" -o json | jq -j --argjson selector "$1" '.data[$selector.key] | @base64d'
+}
+
+# expect_scrape_with_token RELEASE POD: requests /metrics as the ServiceMonitor tells Prometheus to.
+expect_scrape_with_token() {
+    local endpoint scheme host port token
+    local -a scrape
+    endpoint=$(kubectl get servicemonitor "$1" -o 'jsonpath={.spec.endpoints[0]}')
+    read -r scheme host port < <(jq -r '[.scheme, .tlsConfig.serverName, .port] | @tsv' <<<"$endpoint")
+    port=$(kubectl get service "$1" -o "jsonpath={.spec.ports[?(@.name == '$port')].targetPort}")
+    secret_value "$(jq .tlsConfig.ca.secret <<<"$endpoint")" >"$WORK/scrape-ca.crt"
+    token=$(secret_value "$(jq .authorization.credentials <<<"$endpoint")")
+    scrape=(curl -sS --include --noproxy '*' -m 10 -o "$OUTPUT" --cacert "$WORK/scrape-ca.crt"
+        --resolve "$host:$port:$(<"$WORK/pods/$2/address")" "$scheme://$host:$port/metrics")
+    "${scrape[@]}"
+    expect '^HTTP/[0-9.]+ 401'
+    "${scrape[@]}" -H "Authorization: Bearer $token"
+    expect '^HTTP/[0-9.]+ 200'
+    expect '^rocketmq_timer_proxy_store_pending'
+}
+
 test_secrets() {
+    local read_token
     say "Installing it with TLS, an account and existing tokens"
     use_namespace secure
     cd "$WORK"
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=proxy -keyout tls.key -out tls.crt \
         -addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:secure,IP:127.0.0.1 2>/dev/null
-    kubectl create secret generic all --from-file={tls.crt,tls.key,ca.crt=tls.crt} --from-literal=secretKey=proxy-secret \
-        "--from-literal=tokens=operators full $(openssl rand -hex 16)" \
+    read_token=$(openssl rand -hex 16)
+    printf '%s\n' "operators full $(openssl rand -hex 16)" "prometheus read $read_token" \
+        "shipping team $(openssl rand -hex 16) ship-*" >team-tokens
+    kubectl create secret generic scraper "--from-literal=token=$read_token"
+    kubectl create secret generic all --from-file={tls.crt,tls.key,ca.crt=tls.crt,tokens=team-tokens} --from-literal=secretKey=proxy-secret \
         '--from-literal=plain_acl.yml=accounts: [{accessKey: timer-proxy, secretKey: proxy-secret, admin: true}]'
     helm install secure "$CHART" --set "$NAMESRV,persistence.enabled=false,acl.accessKey=timer-proxy,tls.peers=true" \
-        --set={{tokens,tls}.existing,acl.{rules,account}}Secret=all --set=tls.{clients,admin}=required >/dev/null
+        --set={{tokens,tls}.existing,acl.{rules,account}}Secret=all --set=tls.{clients,admin}=required \
+        --set=monitoring.{serviceMonitor=true,tokenSecret=scraper} >/dev/null
     await_rollout secure
     run secure-0 send --tls --topic Orders --delay 1d --keys secured \
         --access-key timer-proxy --secret-key-file "/etc/$NAME/account/secretKey"
     run secure-0 cancel --topic Orders secured
     run secure-1 check
+    expect_scrape_with_token secure secure-0
 }
 
 if is_isolated && [[ -n ${SIDECAR_ONLY:-} ]]; then
@@ -268,6 +296,7 @@ elif is_isolated; then
     test_upgrade
     test_lost_volume
     test_node_ports
+    test_uninstallation
     test_load_balancers
     test_secrets
     test_sidecar
