@@ -6,7 +6,7 @@
 import { findingBadge } from "./consumption.js";
 import { dim, html, shortName } from "./dom.js";
 import { formatDuration, formatTime } from "./format.js";
-import { language, messageCount, t, translateParts } from "./i18n.js";
+import { language, messageCount, sentenceGap, t, translateParts } from "./i18n.js";
 import { isCompleted, messageLabel, stateBadge } from "./message-search.js";
 import { proxyText } from "./proxy-text.js";
 import { messagesLink } from "./route.js";
@@ -33,7 +33,7 @@ function absence(text, { conclusion: { searched, history } }) {
       history: language() === "en" ? history : formatDuration(parseOffset(history)),
       text,
     }),
-    searched === "parts" && ` ${t("No key or name contains it.")}`,
+    searched === "parts" && sentenceGap() + t("No key or name contains it."),
   ];
 }
 
@@ -53,7 +53,7 @@ export function conclusion(key, result) {
   const line = html("strong", {}, ...(message ? summary(message) : absence(text, result)));
   return [
     html("p", { id: "conclusion" }, line),
-    remarks.length > 0 && dim(remarks.join(" ")),
+    remarks.length > 0 && dim(remarks.join(sentenceGap())),
     links.length > 0 && dim(t("Exact matches in other topics:"), ...links),
   ];
 }

@@ -6,10 +6,10 @@
 /** @import {Text} from "./i18n.js" */
 
 import { hasToken } from "./api.js";
-import { badge, html, prose, toolbar } from "./dom.js";
+import { badge, html, prose, proseWithCode, toolbar } from "./dom.js";
 import { expiredButton } from "./expired.js";
 import { formatProxy, formatTime } from "./format.js";
-import { conditionTexts, language, messageCount, t } from "./i18n.js";
+import { conditionTexts, formatList, messageCount, sentenceGap, t } from "./i18n.js";
 import {
   limitButton,
   quotaButton,
@@ -49,6 +49,19 @@ const SUBSTITUTE_REMEDIES = [
   "Start it, or make its brokerIP1 reachable from the proxy. If it is lost for good, redirect its messages.",
   "Ask the operator of the proxy.",
   "Stop its producer, cancel messages, or ask the operator of the proxy to raise the quota.",
+];
+
+/**
+ * The effects whose remedy holds whatever their cause is. The remedies of the others guess at a cause.
+ * @type {Condition["code"][]}
+ */
+const EFFECTS_WITH_REMEDY = [
+  "journal-set-aside",
+  "journal-taken-over",
+  "journal-unavailable",
+  "journal-unprotected",
+  "messages-parked",
+  "slots-set-aside",
 ];
 
 /** What the operator has expanded stays so after a refresh. @type {Set<string>} */
@@ -111,7 +124,7 @@ function actions({ code, limit, remedy, params: { broker = "", topic = "" } }) {
 
 /** @param {Condition} condition */
 function reporters({ proxies = [] }) {
-  const names = new Intl.ListFormat(language()).format(proxies.map((it) => formatProxy(it) ?? it));
+  const names = formatList(proxies.map((it) => formatProxy(it) ?? it));
   return names && t("Reported by {proxies}", { proxies: names });
 }
 
@@ -162,14 +175,14 @@ function remedy(condition) {
   const admin = adminAddress(condition);
   const content = parts.map((it, index) => (index % 2 ? wholeCommand(it, admin) : prose(it)));
   const place = parts.length > 1 && !admin && t("Run commands on the machine of the proxy that reports this.");
-  return html("p", { class: "remedy" }, ...content, place && html("span", { class: "dim" }, ` ${place}`));
+  return html("p", { class: "remedy" }, ...content, place && html("span", { class: "dim" }, sentenceGap(), place));
 }
 
 /** @param {Condition} condition */
 function observation(condition) {
-  const detail = condition.detail && t("Observed: {detail}", { detail: proxyText(condition.detail) });
+  const detail = condition.detail && t("Observed: {detail}", { detail: proxyText(condition.detail, null) });
   const text = [detail, !concernsProxy(condition) && reporters(condition)].filter(Boolean).join(" · ");
-  return text && html("p", { class: "observation dim" }, prose(text));
+  return text && html("p", { class: "observation dim" }, proseWithCode(text));
 }
 
 /** Only parked messages need an action once their cause is fixed. @param {Condition} effect */
@@ -178,7 +191,9 @@ function effectItem(effect) {
   const title = [prose(conditionTexts(effect).title), extent(effect)];
   const buttons = toolbar(...actions(effect));
   const needsAction = effect.code === "messages-parked";
-  const content = disclosure(key, title, [remedy(effect), observation(effect), !needsAction && buttons]);
+  const hasRemedy = EFFECTS_WITH_REMEDY.includes(effect.code);
+  const advice = hasRemedy ? remedy(effect) : html("p", { class: "remedy" }, t("Fix the cause above."));
+  const content = disclosure(key, title, [advice, observation(effect), !needsAction && buttons]);
   return html("div", { class: "effect", "data-key": key }, content, needsAction && buttons);
 }
 

@@ -99,6 +99,12 @@ export function prose(text) {
   return element;
 }
 
+/** Prose in which backquotes mark code. @param {string} text */
+export function proseWithCode(text) {
+  const parts = text.split(/`([^`]+)`/).map((it, index) => (index % 2 ? html("code", {}, it) : prose(it)));
+  return html("span", {}, ...parts);
+}
+
 /**
  * A cell of the kind `text` wraps. A string in a cell without a kind is a name.
  * An optional column is left out if all its cells are empty.

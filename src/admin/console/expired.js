@@ -8,7 +8,7 @@ import { ApiError, changeButton, get, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { button, dim, html, notice, present, table, toolbar } from "./dom.js";
 import { formatNumber, formatTime } from "./format.js";
-import { messageCount, t } from "./i18n.js";
+import { messageCount, sentenceGap, t } from "./i18n.js";
 import { Panel, missingNotice } from "./panel.js";
 import { proxyText } from "./proxy-text.js";
 import { messagesLink, navigate } from "./route.js";
@@ -44,7 +44,7 @@ async function deliver(topic) {
     if (total.queued === 0) throw error;
     // The dialog stays open for another attempt, which does not count these again.
     const queued = t("Queued for delivery: {messages}.", { messages: messageCount(total.queued) });
-    throw new Error(`${queued} ${errorText(error)}`, { cause: error });
+    throw new Error(queued + sentenceGap() + errorText(error), { cause: error });
   } finally {
     notifyChanged();
   }

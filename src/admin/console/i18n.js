@@ -32,6 +32,16 @@ export function t(text, values = {}) {
   return parts.map((it) => (typeof it === "number" ? it.toLocaleString("en") : it)).join("");
 }
 
+/** @param {string} label @param {string} value */
+export const labeled = (label, value) => t("{label}: {value}", { label, value });
+
+/** Chinese has no space between sentences. */
+export const sentenceGap = () => (language() === "en" ? " " : "");
+
+/** Chinese has a space between its own characters and Latin ones. @param {string[]} names */
+export const formatList = (names) =>
+  new Intl.ListFormat(language()).format(names).replaceAll(/(?<=\p{sc=Han})(?=[!-~])|(?<=[!-~])(?=\p{sc=Han})/gu, " ");
+
 /** An unknown code keeps the proxy's English texts. @param {Condition} condition */
 export function conditionTexts({ id, code, params, title, remedy }) {
   // A code of a later release arrives as `other`, with its own id and texts.

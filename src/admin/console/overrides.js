@@ -5,9 +5,22 @@
 
 import { access, changeButton, get, getStatus, operatorButton, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, notice, present, prose, select, table, toolbar } from "./dom.js";
+import {
+  badge,
+  dim,
+  field,
+  html,
+  input,
+  notice,
+  present,
+  prose,
+  proseWithCode,
+  select,
+  table,
+  toolbar,
+} from "./dom.js";
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
-import { messageCount, t } from "./i18n.js";
+import { labeled, messageCount, t } from "./i18n.js";
 import { Panel, combineMissing, missingNotice } from "./panel.js";
 import { proxyText } from "./proxy-text.js";
 import { timeField } from "./time-field.js";
@@ -33,7 +46,7 @@ export async function apply(method, path, body) {
       redriven !== undefined && notice("good", t("Retrying {messages}.", { messages: messageCount(redriven) })),
       keptPause(result),
       missingNotice(result, "Applied, but not confirmed by {proxies}."),
-      warning && notice("warning", proxyText(warning)),
+      warning && notice("warning", proseWithCode(proxyText(warning))),
     ]).map((it) => html("div", {}, it));
   } finally {
     notifyChanged();
@@ -49,7 +62,7 @@ const confirmButton = (label, action, title, text, method, path) =>
 /** @param {{until: string, by: string, reason: string}} pause */
 function describeTopicPause({ until, by, reason }) {
   const text = t("until {time}, by {who}", { time: formatTime(until), who: formatPrincipal(by) });
-  return reason ? `${text}: ${reason}` : text;
+  return reason ? labeled(text, reason) : text;
 }
 
 /** Each returns one line about a topic, which is undefined if it has neither messages nor overrides. @satisfies {Record<string, (topic?: Topic) => string>} */
@@ -99,7 +112,7 @@ function currentState(name, facts) {
 function openTopicDialog(topic, { title, note, facts, fields, submitLabel, submit }) {
   const name = input("topic", topic, { required: true, pattern: ".*\\S.*" });
   return openDialog({
-    title: topic ? `${title}: ${topic}` : title,
+    title: topic ? labeled(title, topic) : title,
     content: [dim(note), !topic && topicField(name), ...fields, currentState(name, facts)],
     submitLabel,
     submit: () => submit(name.value.trim()),
@@ -207,7 +220,7 @@ export function pauseText({ until, skip }) {
 export function describePause(pause) {
   const period = pause.until ? pauseText(pause) : t("Paused until it is resumed");
   const text = t("{period}, by {who}", { period, who: formatPrincipal(pause.by) });
-  return pause.reason ? `${text}: ${pause.reason}` : text;
+  return pause.reason ? labeled(text, pause.reason) : text;
 }
 
 /** @param {string} topic @param {string} name */

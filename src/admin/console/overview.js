@@ -7,7 +7,7 @@ import { access, get } from "./api.js";
 import { barChart, lineChart } from "./chart.js";
 import { dim, field, html, select } from "./dom.js";
 import { HOUR, SECOND, UNITS, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
-import { messageCount, t } from "./i18n.js";
+import { labeled, messageCount, sentenceGap, t } from "./i18n.js";
 import { overridesPanel } from "./overrides.js";
 import { Panel } from "./panel.js";
 import { href } from "./route.js";
@@ -43,7 +43,7 @@ function activityCharts({ stepMs, intervals }, fullWidth) {
    */
   const data = (lines, format) => {
     const describe = (/** @type {typeof last} */ interval) =>
-      lines.map(([label, , key]) => `${t(label)}: ${interval[key] === null ? "–" : format(interval[key])}`);
+      lines.map(([label, , key]) => labeled(t(label), interval[key] === null ? "–" : format(interval[key])));
     const points = intervals.map((it) => ({
       fromMs: it.fromMs,
       toMs: it.fromMs + stepMs,
@@ -85,7 +85,7 @@ function barPoint({ fromMs, toMs, due, paused }) {
     fromMs,
     toMs,
     values: [Math.max(0, due - paused), paused],
-    label: paused > 0 ? `${label}\n${t("Due during a pause")}: ${formatNumber(paused)}` : label,
+    label: paused > 0 ? `${label}\n${labeled(t("Due during a pause"), formatNumber(paused))}` : label,
     href: due > 0 ? href("messages", { from, to }) : undefined,
   };
 }
@@ -123,7 +123,7 @@ function forecastChart({ bars, fastestPerSecond, later = 0 }, width) {
     points: bars.map(barPoint),
     format: formatCompact,
   });
-  return [chart, dim(sentences.filter(Boolean).join(" ")), ...afterwards];
+  return [chart, dim(sentences.filter(Boolean).join(sentenceGap())), ...afterwards];
 }
 
 /** @param {Record<string, string>} query @returns {View} */

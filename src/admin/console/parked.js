@@ -5,7 +5,7 @@
 
 import { changeButton, get } from "./api.js";
 import { errorText, openDialog } from "./dialog.js";
-import { dim, html, notice, prose } from "./dom.js";
+import { dim, html, notice, proseWithCode } from "./dom.js";
 import { t } from "./i18n.js";
 import { confirmBulkCancel } from "./message-actions.js";
 import { redriveButton } from "./overrides.js";
@@ -36,7 +36,7 @@ const REASONS = [
 export function waitingReason(why, showsRemark = true) {
   const own = english(why).split(SEPARATOR, 1).join();
   const known = REASONS.find((it) => it.pattern.test(own));
-  const quote = (/** @type {string} */ text) => prose(shorten(proxyText(asProxyText(text)), MAX_REMARK_LENGTH));
+  const quote = (/** @type {string} */ text) => proseWithCode(shorten(proxyText(asProxyText(text)), MAX_REMARK_LENGTH));
   if (!known) return quote(english(why));
   const remark = showsRemark && english(why).slice(own.length + SEPARATOR.length);
   const reason = t(known.text, known.pattern.exec(own)?.groups);

@@ -9,7 +9,7 @@
 import { ageLabel } from "./age.js";
 import { queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, button, dim, html, input, notice, present, prose, table } from "./dom.js";
+import { badge, button, dim, html, input, notice, present, proseWithCode, table } from "./dom.js";
 import { messageCount, t } from "./i18n.js";
 import { MAX_ROWS, ORDER, OUTCOMES, failure, previewColumns, seriesEndNotice } from "./message-actions.js";
 import { lossNotices, missingNotice, missingProxies } from "./panel.js";
@@ -146,7 +146,7 @@ function report(tally, { expected, ...confirmed }, repeatButton) {
   const columns = [
     { label: t("Id"), cell: (it) => it.id },
     { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
-    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(proxyText(it.why)) },
+    { label: t("Reason"), kind: "text", cell: (it) => it.why && proseWithCode(proxyText(it.why)) },
   ];
   const [shown, total] = [tally.others.length, tally.results - (tally.counts.get("never") ?? 0)];
   return html(

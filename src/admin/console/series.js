@@ -8,7 +8,7 @@ import { changeButton, queryString } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, searchForm, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatTime } from "./format.js";
-import { t } from "./i18n.js";
+import { labeled, t } from "./i18n.js";
 import { cancelSeriesButton, runNowButton } from "./message-actions.js";
 import { MAX_TEXT_BYTES, loadPage, readFilter, ruleText, stateBadge } from "./message-search.js";
 import { pager } from "./messages.js";
@@ -43,7 +43,7 @@ function actions(message) {
   /** @param {Text} label @param {string} action @param {Node[]} content @param {() => Promise<Node[]>} submit */
   const dialogButton = (label, action, content, submit) =>
     changeButton(t(label), action, () =>
-      openDialog({ title: `${t(label)}: ${message.name}`, content, submitLabel: t(label), submit }),
+      openDialog({ title: labeled(t(label), message.name ?? ""), content, submitLabel: t(label), submit }),
     );
   const others = [runNowButton(message), cancelSeriesButton(message)];
   if (message.series?.paused) return toolbar(resumeSeriesButton(message.topic ?? "", message.name ?? ""), ...others);

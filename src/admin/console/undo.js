@@ -7,7 +7,7 @@
 
 import { changeButton, get, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { dim, html, notice, prose, table } from "./dom.js";
+import { dim, html, notice, proseWithCode, table } from "./dom.js";
 import { formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, combineMissing, missingProxies } from "./panel.js";
@@ -53,7 +53,7 @@ function reasonTable(steps) {
   /** @type {Column<[string, number]>[]} */
   const columns = [
     { label: t("Messages"), kind: "number", cell: ([, count]) => messageCount(count) },
-    { label: t("Reason"), kind: "text", cell: ([reason]) => prose(proxyText(asProxyText(reason))) },
+    { label: t("Reason"), kind: "text", cell: ([reason]) => proseWithCode(proxyText(asProxyText(reason))) },
   ];
   return counts.size > 0 && table(columns, [...counts]);
 }

@@ -11,13 +11,13 @@ export const zhProxy = {
   "it may have been delivered": "它可能已经投递",
   "an attempt got no response, it was due when the proxy restarted or took it over, a forced redirect bypasses the journal, or `migrate` had reserved it":
     "某次投递没有收到响应、定时代理重启或接管时它已到期、强制重定向绕过了复制日志，或 `migrate` 已预留它",
-  "migrated to {to}, which delivers it": "已迁移到 {to}，由对方投递",
+  "migrated to {target}, which delivers it": "已迁移到 {target}，由对方投递",
   "no proxy can change it any more": "任何定时代理都无法再修改它",
-  "transferred to the proxy at {to}": "已转移到定时代理 {to}",
+  "transferred to the proxy at {target}": "已转移到定时代理 {target}",
   "send requests there": "请向该定时代理发送请求",
   "it was delivered, cancelled or transferred": "它已投递、取消或转移",
   "the history entry has expired or was lost in a crash": "历史记录已过期，或在崩溃中丢失",
-  "in doubt: {to} has not confirmed its transfer": "归属待定：{to} 尚未确认它的转移",
+  "in doubt: {target} has not confirmed its transfer": "归属待定：{target} 尚未确认它的转移",
   "see the handoff command": "请参阅 handoff 命令",
   "another request is changing or transferring it": "另一个请求正在修改或转移它",
   "a later send has replaced this series, and may still be running": "之后的一次发送已替换此周期消息，且可能仍在运行",
@@ -63,6 +63,13 @@ export const zhProxy = {
   "the name servers list no master with this name": "NameServer 中没有此名称的主节点",
   "the name server lists no broker": "NameServer 中没有任何 Broker",
   "{broker} has no master": "{broker} 没有主节点",
+  "broker {broker} has no master": "Broker {broker} 没有主节点",
+  "the broker has no master": "该 Broker 没有主节点",
+  "if it is lost for good, run `{command}`": "如果它已永久丢失，请运行 `{command}`",
+  "if it will not return under this name, run {command}": "如果它不会再以此名称恢复，请运行 {command}",
+  "{to} is new, but its store could not be matched with that of {from}":
+    "{to} 是新出现的，但无法确认它的存储就是 {from} 的存储",
+  "if it replaces {from}, run {command}": "如果它取代了 {from}，请运行 {command}",
   "cannot connect to {address}": "无法连接 {address}",
   "connection to {address} closed": "与 {address} 的连接已关闭",
   "no response from {address} within {ms} ms": "{address} 在 {ms} 毫秒内没有响应",
@@ -79,7 +86,7 @@ export const zhProxy = {
   "{owner} owns it": "它归 {owner} 所有",
   "the broker has not responded": "Broker 没有响应",
   "this proxy is waiting for its lease": "本定时代理正在等待租约",
-  "(if the broker is lost for good, use `redirect --force`)": "（如果该 Broker 已永久丢失，请使用 `redirect --force`）",
+  "if the broker is lost for good, use `redirect --force`": "如果该 Broker 已永久丢失，请使用 `redirect --force`",
   "Delayed sends are refused, and earlier messages are only on this disk":
     "延时消息的发送会被拒绝，之前的消息只存在于本机磁盘上",
   "This proxy cannot take over": "本定时代理无法接管",
@@ -92,6 +99,12 @@ export const zhProxy = {
     "该 Broker 没有主节点，{other} 上也没有它的复制日志",
   "keep {broker} until these messages are delivered, or repeat the redirect with --permanent, which reassigns them to the journal on {to}":
     "请保留 {broker}，直到这些消息投递完毕；或加上 --permanent 再次重定向，把它们改派到 {to} 上的复制日志",
+  "its messages are not recovered here": "它的消息尚未在本定时代理上恢复",
+  "start the broker, or redirect it if it was renamed": "请启动该 Broker；如果它已改名，请重定向",
+  "If it is lost for good and no proxy owns them, run `{command}`, which sets the standbys' copies aside":
+    "如果它已永久丢失，且这些消息不归任何定时代理所有，请运行 `{command}`，这会隔离备用定时代理上的副本",
+  "compaction and backfill are paused, and old entries may expire": "压缩和回填已暂停，旧条目可能过期",
+  "loading is paused": "加载已暂停",
   "It is retired": "它已停用",
   "this standby is behind, so a takeover would be late": "此备用定时代理进度落后，接管会延迟",
   "the broker responds with code {code}": "Broker 返回错误码 {code}",
@@ -212,6 +225,10 @@ export const zhComposed = {
   "paused by a local operator until {at}": "本机操作员已将其暂停至 {at}",
   "paused by a local operator until {at}: {rest}": "本机操作员已将其暂停至 {at}：{rest}",
   "no topic {topic} is known, so this has no effect yet": "没有已知的主题 {topic}，因此暂时不起作用",
+  "if it is lost for good, run `{command}` with a broker such as {brokers}, and add --force":
+    "如果它已永久丢失，请运行 `{command}` 并加上 --force。可选的 Broker（英文原文）：{brokers}",
+  "if it will not return under this name, run `{command}` with a broker such as {brokers}":
+    "如果它不会再以此名称恢复，请运行 `{command}`。可选的 Broker（英文原文）：{brokers}",
   "it uses {percent}% of {limit}": "已使用配额 {limit} 的 {percent}%",
   "a team token cannot raise a quota, which is {quota} for this topic": "团队令牌不能提高配额，该主题的配额是 {quota}",
   "Connection refused (os error {code})": "连接被拒绝",

@@ -4,6 +4,21 @@ use serde_json::json;
 
 use super::{Console, ORDERS, keys};
 
+/// Returns what a dead broker and its effects have observed, and the remedy of the late messages.
+const DEAD_BROKER: &str = "const { conditionList } = await import('/console/conditions.js');
+    const of = (code, detail, causedBy) =>
+      ({ id: code, code, severity: 'page', params: { broker: 'x' }, remedy: '', detail, causedBy });
+    const cause = 'broker-unreachable';
+    const list = conditionList([
+      of(cause, 'the broker has no master (if it is lost for good, run `redirect x y --force`)'),
+      of('journal-not-recovered', 'its messages are not recovered here: ' +
+        'start the broker, or redirect it if it was renamed', cause),
+      of('broker-failing', 'its target y has no master', cause),
+      of('messages-late', 'x has no master (a remark without a translation)', cause),
+    ]);
+    const remedy = list.querySelector('.effect:last-child .remedy');
+    return [...list.querySelectorAll('.observation'), remedy].map(it => it.textContent)";
+
 #[test]
 fn a_pause_and_a_drain_name_their_cause_and_end_in_one_line() {
     let console = Console::start(1, &[]);
@@ -54,6 +69,17 @@ fn one_count_heads_the_problems_and_a_remedy_without_a_button_is_a_whole_command
          return conditionList(all).querySelector('.remedy').textContent",
     );
     assert!(without_journal.as_str().unwrap().ends_with("请重定向其消息。"), "{without_journal}");
+
+    assert_eq!(
+        console.page.run(DEAD_BROKER),
+        json!([
+            "原始信息：该 Broker 没有主节点（如果它已永久丢失，请运行 redirect x y --force）",
+            "原始信息：它的消息尚未在本定时代理上恢复：请启动该 Broker；如果它已改名，请重定向",
+            "原始信息：its target y has no master",
+            "原始信息：x 没有主节点（英文原文：a remark without a translation）",
+            "请解决上面的问题。",
+        ])
+    );
     console.finish();
 }
 

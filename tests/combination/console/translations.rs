@@ -5,11 +5,12 @@ use std::path::Path;
 use test_support::conditions::{join_continued_lines, texts_by_code};
 
 /// The sources of reasons, outcomes and warnings. Each of their sentences needs a translation.
-const ORDINARY_SOURCES: [&str; 9] = [
+const ORDINARY_SOURCES: [&str; 10] = [
     "src/admin/handlers/group_export.rs",
     "src/admin/handlers/overrides.rs",
     "src/admin/handlers/pauses.rs",
     "src/admin/handlers/series.rs",
+    "src/admin/status/missing_brokers.rs",
     "src/timers/change.rs",
     "src/timers/describe.rs",
     "src/timers/timer.rs",
