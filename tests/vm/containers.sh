@@ -36,7 +36,7 @@ YAML
 boot_node() {
     local sandbox
     sandbox=$(buildah from --pull-never "$NAME")
-    buildah config --entrypoint '["sleep", "1000000"]' --cmd '' --volume - "$sandbox"
+    buildah config --entrypoint '["sleep", "1000000"]' --cmd '' "$sandbox"
     buildah commit --quiet "$sandbox" sandbox
     save_image sandbox sandbox.tar sandbox:test
     save_image "$NAME" image.tar "$NAME:test"
@@ -47,7 +47,7 @@ boot_node() {
 }
 
 is_delivered() {
-    "$NAME" find --admin "$1:9878" --token-file "$WORK/tokens" --topic Orders from-pod | grep -w delivered
+    "$NAME" find --admin "$1:9878" --token-file "$WORK/tokens" --topic Orders from-pod | grep '^from-pod in Orders: delivered'
 }
 
 test_kubelet() {
