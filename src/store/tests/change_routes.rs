@@ -16,7 +16,7 @@ use crate::api::cancel_steps::{CancelStep, ForwardedStep};
 use crate::api::changes::{self, Recall, Results};
 use crate::api::copies::SendIdentity;
 use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
-use crate::api::undo::BackupId;
+use crate::api::undo::backup_id;
 use crate::config::topic_scope::TopicScope;
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -133,13 +133,15 @@ impl Cell {
 }
 
 async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
+    // The clock stands still, so concurrent cancels with one id would write the same file.
+    let backup_id = backup_id(&topic, None);
     let filter = Filter { topic: Some(topic.into()), ..Filter::default() };
     let selection = &Selection { filter, ..Selection::default() };
     let (pin, end) = match timers.preview_range(RequestId::random(), selection, 0).await.ok()? {
         RangePreview::Empty(changed) => return Some(changed.results),
         RangePreview::Matches { pin, end, .. } => (pin, end),
     };
-    let (action, actor) = (Action::Cancel { backup_id: Some(BackupId(1)) }, &Actor::default());
+    let (action, actor) = (Action::Cancel { backup_id }, &Actor::default());
     let confirm = Confirm { timers, selection, pin, handover_mark: Box::new(|| 0), action, actor };
     Some(confirm.run_until(end).await.ok()?.results)
 }
