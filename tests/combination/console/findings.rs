@@ -48,7 +48,7 @@ fn one_count_heads_the_problems_and_a_remedy_without_a_button_is_a_whole_command
     console.switch_to_chinese();
     let texts = console.page.run(
         "const { conditionLine, conditionList } = await import('/console/conditions.js');
-         const of = (code, severity, params) => ({ id: code, code, severity, params });
+         const of = (code, severity, params) => ({ id: code, code, severity, params, remedy: '' });
          const all = [
            of('journal-loss', 'page', { journal: 'a|b', broker: 'x' }),
            of('messages-parked', 'ticket', { topic: 'T', broker: 'x' }),
